@@ -18,12 +18,14 @@ import (
 	"github.com/localsnap/localsnap/api/internal/arguments"
 	"github.com/localsnap/localsnap/cluster"
 	"github.com/localsnap/localsnap/fsm"
+	"github.com/localsnap/localsnap/integration/testkit/tier"
 	"github.com/localsnap/localsnap/internal/timebudget"
 )
 
 // TestBalancerRepeatsEachRequest plays the scripts of TestGolden behind a balancer that loses each first reply. The
 // replies of the scripts show that no second copy has an effect on later requests.
 func TestBalancerRepeatsEachRequest(t *testing.T) {
+	tier.Full(t)
 	t.Parallel()
 	if *rewrite {
 		return

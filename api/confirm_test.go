@@ -10,6 +10,7 @@ import (
 
 	"github.com/localsnap/localsnap/api/client"
 	"github.com/localsnap/localsnap/fsm"
+	"github.com/localsnap/localsnap/integration/testkit/tier"
 )
 
 func TestOneRequestConfirmsAllTokens(t *testing.T) {
@@ -28,6 +29,7 @@ func TestOneRequestConfirmsAllTokens(t *testing.T) {
 }
 
 func TestWaitingRequestsEndNoStream(t *testing.T) {
+	tier.Full(t)
 	withDataRig(t, fsm.Format, false, func(t *testing.T, r *dataRig) {
 		token := r.token(fsm.Token{User: "ann", Data: true})
 		r.stall(token)
@@ -118,6 +120,7 @@ func TestOnlyServersUseTheirRoutes(t *testing.T) {
 }
 
 func TestTokensHaveANameAndALastUse(t *testing.T) {
+	tier.Full(t)
 	withDataRig(t, fsm.Format, false, func(t *testing.T, r *dataRig) {
 		admin := client.New(r.url)
 		admin.HTTP, admin.Token = r.http, r.token(fsm.Token{User: "root", Admin: true})

@@ -11,11 +11,13 @@ import (
 
 	"github.com/localsnap/localsnap/api/client"
 	"github.com/localsnap/localsnap/fsm"
+	"github.com/localsnap/localsnap/integration/testkit/tier"
 )
 
 // An administrator adds and changes a job, lists a volume's backups and restores one, while the test
 // plays the runner.
 func TestPageJobs(t *testing.T) {
+	tier.Full(t)
 	t.Parallel()
 	const repository = "/mnt/<i>backup"
 	w := newWorld(t, func(*fsm.Settings) {})

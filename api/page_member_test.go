@@ -16,6 +16,7 @@ import (
 
 	"github.com/localsnap/localsnap/api/page"
 	"github.com/localsnap/localsnap/fsm"
+	"github.com/localsnap/localsnap/integration/testkit/tier"
 )
 
 // browseAs returns a browser that has logged in with a token.
@@ -176,6 +177,7 @@ func TestConnectNamesTheAddress(t *testing.T) {
 
 // A shell reads each name in a command as one argument, and executes no part of it.
 func TestPageQuotesCommands(t *testing.T) {
+	tier.Full(t)
 	w := newShareWorld(t)
 	const name = `a  b'"$(exit 1)` + "`exit 1`;*<i>\\"
 	w.shareImage(t, "/"+name, "-"+name, 1)

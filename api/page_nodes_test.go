@@ -19,6 +19,7 @@ import (
 	"github.com/localsnap/localsnap/api/page"
 	"github.com/localsnap/localsnap/chunkserver/inventory"
 	"github.com/localsnap/localsnap/fsm"
+	"github.com/localsnap/localsnap/integration/testkit/tier"
 )
 
 // oneNode is a world with the node m1, which records the last job instead of running it.
@@ -226,6 +227,7 @@ func TestPageMarksVolumes(t *testing.T) {
 
 // A read-only visitor can follow every link without a refusal.
 func TestPageOffersReadersNoForms(t *testing.T) {
+	tier.Full(t)
 	t.Parallel()
 	w := oneNode{world: newWorld(t, func(*fsm.Settings) {})}
 	w.must(t, fsm.CreateVolume{User: "ann", Path: "/v", Size: 1 << 30})

@@ -15,6 +15,7 @@ import (
 	"github.com/google/uuid"
 
 	"github.com/localsnap/localsnap/fsm"
+	"github.com/localsnap/localsnap/integration/testkit/tier"
 )
 
 // scanningActions lists the actions whose work may grow with the whole state, each with its reason.
@@ -63,6 +64,7 @@ func (w *world) reads() uint64 {
 // TestReadsDoNotGrowWithTheState plays all scripts in two clusters that differ only in the number of another user's
 // records. A request that reads one more record for each further unit scans the state.
 func TestReadsDoNotGrowWithTheState(t *testing.T) {
+	tier.Full(t)
 	t.Parallel()
 	const small, large = 25, 75                   // both exceed a default page
 	scripts, _ := filepath.Glob("testdata/*.txt") // the pattern is valid
@@ -113,6 +115,7 @@ func (w *world) addGuests(t *testing.T, guests int) {
 
 // Each of these requests has a short reply, however many guests an image has.
 func TestReadsDoNotGrowWithGuests(t *testing.T) {
+	tier.Full(t)
 	t.Parallel()
 	const few, many = 100, 900
 	perGuest := map[string]float64{ // the further reads that each guest may cause

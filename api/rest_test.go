@@ -19,6 +19,7 @@ import (
 	"github.com/localsnap/localsnap/chunkserver/wire/identity"
 	"github.com/localsnap/localsnap/cluster"
 	"github.com/localsnap/localsnap/fsm"
+	"github.com/localsnap/localsnap/integration/testkit/tier"
 )
 
 // post returns a request below /api/. A body that begins with a brace or a bracket is sent as JSON.
@@ -218,6 +219,7 @@ func TestRESTUserOfCertificate(t *testing.T) {
 }
 
 func TestRESTServerFailures(t *testing.T) {
+	tier.Full(t)
 	t.Parallel()
 	leader := new(member)
 	h := followerOf(t, (&Server{Metadata: leader}).Handler())

@@ -20,6 +20,7 @@ import (
 	"github.com/localsnap/localsnap/api/internal/actions"
 	"github.com/localsnap/localsnap/chunkserver/wire/identity"
 	"github.com/localsnap/localsnap/fsm"
+	"github.com/localsnap/localsnap/integration/testkit/tier"
 )
 
 // aboutThings lists every request for a single owned object. Words in braces stand for the
@@ -91,6 +92,7 @@ func belongings(t *testing.T, w *world, user string) *strings.Replacer {
 // leader and to a follower. Unauthorized requests fail without effect, and no list reveals another
 // user's objects.
 func TestRights(t *testing.T) {
+	tier.Full(t)
 	t.Parallel()
 	ca, w := newAuthority(t), newWorld(t, func(*fsm.Settings) {})
 	w.must(t, fsm.CreateDir{User: "host", Path: "/common"})

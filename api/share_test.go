@@ -20,6 +20,7 @@ import (
 	"github.com/localsnap/localsnap/api/internal/arguments"
 	"github.com/localsnap/localsnap/fsm"
 	"github.com/localsnap/localsnap/integration/testkit/testseed"
+	"github.com/localsnap/localsnap/integration/testkit/tier"
 )
 
 // newShareWorld returns a world with the snapshot /gold@v1 of ann. The data tokens of ann and bob are their names.
@@ -249,6 +250,7 @@ func (w *sharing) send(requests []string, user, other string) {
 }
 
 func TestNeitherSideOfAShareReachesTheOther(t *testing.T) {
+	tier.Full(t)
 	t.Parallel()
 	for user, other := range map[string]string{"ann": "bob", "bob": "ann"} {
 		for stream := range uint64(3) {

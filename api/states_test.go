@@ -12,6 +12,7 @@ import (
 	"testing"
 
 	"github.com/localsnap/localsnap/fsm"
+	"github.com/localsnap/localsnap/integration/testkit/tier"
 )
 
 // A volumeState is a path in a state that may make an action fail.
@@ -60,6 +61,7 @@ var volumeStates = map[string]volumeState{
 // TestCodesOfEachState finds codes that no script expects. It takes each kind of request for a File that succeeds in
 // some script, and sends it to a volume in each state. The reply's code must be in the table testdata/codes.
 func TestCodesOfEachState(t *testing.T) {
+	tier.Full(t)
 	t.Parallel()
 	known, requests := readMatrix(t), requestsForAFile(t)
 	for name, state := range volumeStates {
@@ -83,6 +85,7 @@ func TestCodesOfEachState(t *testing.T) {
 
 // TestCodesWithCredentials reaches the codes that need a token, which a script cannot send.
 func TestCodesWithCredentials(t *testing.T) {
+	tier.Full(t)
 	t.Parallel()
 	p := volumeStates["a protected volume"].begin(t)
 	now := uint64(epoch.UnixMicro())

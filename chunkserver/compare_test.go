@@ -8,11 +8,13 @@ import (
 	"github.com/localsnap/localsnap/chunkserver/store"
 	"github.com/localsnap/localsnap/chunkserver/wire"
 	"github.com/localsnap/localsnap/integration/testkit/polltest"
+	"github.com/localsnap/localsnap/integration/testkit/tier"
 )
 
 // The scrub reports a block that differs and a chunk that one replica lacks, although each replica
 // matches its own checksums. It concludes while other chunks are written without a pause.
 func TestScrubComparesReplicas(t *testing.T) {
+	tier.Full(t)
 	virtual(t, func(t *testing.T) {
 		cell := filledCell(t, 3)
 		var ops []chunk.Op

@@ -13,6 +13,7 @@ import (
 	"github.com/localsnap/localsnap/cluster/fleet"
 	"github.com/localsnap/localsnap/integration/mutants"
 	"github.com/localsnap/localsnap/integration/testkit/testseed"
+	"github.com/localsnap/localsnap/integration/testkit/tier"
 )
 
 var (
@@ -47,6 +48,7 @@ type place struct {
 // No read may return stale data. Current content that a replica had intact before its resync or deletion
 // must be readable afterward, or retained.
 func TestFlipsWithOutages(t *testing.T) {
+	tier.Full(t)
 	t.Parallel()
 	for seed := *firstSeed; seed < *firstSeed+*seeds; seed++ {
 		t.Run(fmt.Sprint(seed), func(t *testing.T) {

@@ -16,6 +16,7 @@ import (
 	"github.com/localsnap/localsnap/chunkserver/store"
 	"github.com/localsnap/localsnap/chunkserver/wire"
 	"github.com/localsnap/localsnap/integration/testkit/polltest"
+	"github.com/localsnap/localsnap/integration/testkit/tier"
 )
 
 // A story is one copyset whose members come and go. One in-sync member suffices for writes.
@@ -342,6 +343,7 @@ func TestWritesAfterLossAreKept(t *testing.T) {
 // Where neither side can vouch, reads fail. The older block outlasts restarts and another resync, is
 // reported, and can be accepted. A secondary that the acceptance misses converges.
 func TestOlderBlocksAreRetained(t *testing.T) {
+	tier.Full(t)
 	forEachFlip(t, 2, func(s *story, how flip) {
 		s.write(first, 1)
 		s.down(2)
@@ -416,6 +418,7 @@ func TestResyncedPrimaryTakesFromNewerReplica(t *testing.T) {
 
 // A replica supplies what it has repaired, although nothing was written since.
 func TestRepairedReplicaSupplies(t *testing.T) {
+	tier.Full(t)
 	forEachFlip(t, 2, func(s *story, how flip) {
 		s.write(first, 1)
 		for _, id := range []chunk.ChunkserverID{2, 1} {
@@ -433,6 +436,7 @@ func TestRepairedReplicaSupplies(t *testing.T) {
 
 // A resync gives a replica the accepted version, although nothing was written since it left.
 func TestAcceptanceReachesStaleReplica(t *testing.T) {
+	tier.Full(t)
 	forEachFlip(t, 3, func(s *story, how flip) {
 		s.write(first, 1)
 		s.down(2)

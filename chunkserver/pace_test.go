@@ -9,6 +9,7 @@ import (
 
 	"github.com/localsnap/localsnap/chunkserver/chunk"
 	"github.com/localsnap/localsnap/chunkserver/wire"
+	"github.com/localsnap/localsnap/integration/testkit/tier"
 	"github.com/localsnap/localsnap/internal/sleep"
 )
 
@@ -53,6 +54,7 @@ func distantPullRate(p *pace, u urgency, diskRate, sourceLoad float64, latency t
 // A resync's share of the disks' rate depends on its urgency and the client load, not on the speed
 // of the disks.
 func TestResyncShares(t *testing.T) {
+	tier.Full(t)
 	t.Parallel()
 	for _, test := range []struct {
 		name        string

@@ -17,6 +17,7 @@ import (
 	"github.com/localsnap/localsnap/chunkserver/wire"
 	"github.com/localsnap/localsnap/integration/testkit/memnet"
 	"github.com/localsnap/localsnap/integration/testkit/polltest"
+	"github.com/localsnap/localsnap/integration/testkit/tier"
 )
 
 // without returns a configuration of all chunkservers in which one member has a state.
@@ -75,6 +76,7 @@ func TestReturningMemberIsBroughtUpToDate(t *testing.T) {
 // A member that has nothing is sent everything, also if its process ends half
 // way.
 func TestNewMemberIsSentEverything(t *testing.T) {
+	tier.Full(t)
 	virtual(t, func(t *testing.T) {
 		cell := newCell(t, 3)
 		cell.configure(cell.without(0, 1, 1, 3, chunk.Out))

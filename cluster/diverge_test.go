@@ -14,6 +14,7 @@ import (
 	"github.com/hashicorp/raft"
 
 	"github.com/localsnap/localsnap/fsm"
+	"github.com/localsnap/localsnap/integration/testkit/tier"
 )
 
 // forgingMachine applies another command in place of each one with the value "true", while it has a forgery.
@@ -180,6 +181,7 @@ func (c *olderConn) Write(p []byte) (int, error) {
 // The leader has diverged under version 0.6.0, whose members compare no commands. Its log has since been
 // compacted, so only the digests can find that. They do so as soon as the upgrade ends.
 func TestDigestsFindOldDivergence(t *testing.T) {
+	tier.Full(t)
 	virtual(t, func(t *testing.T) {
 		c, forgeries := newTrio(t), new([3]atomic.Value)
 		dialers := slices.Clone(c.config)
@@ -234,6 +236,7 @@ func (d countedDisk) Set(key, value []byte) error {
 
 // The comparisons cost an idle cluster neither a write nor a connection.
 func TestIdleClusterRests(t *testing.T) {
+	tier.Full(t)
 	virtual(t, func(t *testing.T) {
 		c := newTrio(t)
 		var writes, dials atomic.Int64

@@ -13,9 +13,12 @@ import (
 
 	"github.com/hashicorp/raft"
 	raftboltdb "github.com/hashicorp/raft-boltdb/v2"
+
+	"github.com/localsnap/localsnap/integration/testkit/tier"
 )
 
 func TestRestartAll(t *testing.T) {
+	tier.Full(t)
 	t.Parallel()
 	remove := func(t *testing.T, path string) {
 		if err := os.RemoveAll(path); err != nil {

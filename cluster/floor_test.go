@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/localsnap/localsnap/fsm"
+	"github.com/localsnap/localsnap/integration/testkit/tier"
 )
 
 // startOldTrio starts three members that support only a format below the floor.
@@ -29,6 +30,7 @@ func (c *trio) restartWith(i int, format uint64) {
 }
 
 func TestQuorumRaisesTheFormatToTheFloor(t *testing.T) {
+	tier.Full(t)
 	virtual(t, func(t *testing.T) {
 		c := startOldTrio(t)
 		for i := range c.config {
@@ -50,6 +52,7 @@ func TestQuorumRaisesTheFormatToTheFloor(t *testing.T) {
 }
 
 func TestOneNewMemberChangesNothingInAnOldCluster(t *testing.T) {
+	tier.Full(t)
 	virtual(t, func(t *testing.T) {
 		c := startOldTrio(t)
 		c.restartWith(0, fsm.Format)

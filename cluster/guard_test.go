@@ -16,6 +16,8 @@ import (
 	"time"
 
 	"github.com/hashicorp/raft"
+
+	"github.com/localsnap/localsnap/integration/testkit/tier"
 )
 
 var errDisk = errors.New("input/output error")
@@ -147,6 +149,7 @@ func TestGuardLimitsEachFlush(t *testing.T) {
 
 // A pause of the process is not mistaken for a slow disk.
 func TestGuardToleratesPause(t *testing.T) {
+	tier.Full(t)
 	t.Parallel()
 	const limit = 2 * time.Second
 	if os.Getenv("LOCALSNAP_STAND_STILL") != "" { // the process that does

@@ -14,6 +14,7 @@ import (
 	"github.com/google/uuid"
 
 	"github.com/localsnap/localsnap/fsm"
+	"github.com/localsnap/localsnap/integration/testkit/tier"
 )
 
 // identify gives the cluster its id.
@@ -381,6 +382,7 @@ func TestMemberMoves(t *testing.T) {
 // All members move at once. They find each other from incomplete or outdated flags, and later
 // without flags.
 func TestAllMembersMove(t *testing.T) {
+	tier.Full(t)
 	t.Parallel()
 	for name, flags := range map[string]struct {
 		servers [3][]Server // of a, b and c

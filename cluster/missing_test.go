@@ -8,10 +8,13 @@ import (
 	"path/filepath"
 	"testing"
 	"time"
+
+	"github.com/localsnap/localsnap/integration/testkit/tier"
 )
 
 // A member whose files are deleted reports that to the others, and continues.
 func TestDeletedFiles(t *testing.T) {
+	tier.Full(t)
 	t.Parallel()
 	for pattern, want := range map[string]string{
 		"fsm.db": "", "raft.db": "raft.db", "raft.db.journal": "raft.db.journal", "*": "raft.db",

@@ -10,6 +10,7 @@ import (
 
 	"github.com/localsnap/localsnap/cluster/internal/raftlog"
 	"github.com/localsnap/localsnap/cluster/internal/snapstore"
+	"github.com/localsnap/localsnap/integration/testkit/tier"
 )
 
 // The archives of a server's files, as releases wrote them.
@@ -30,6 +31,7 @@ func releasedFiles(t *testing.T, archive string) Config {
 }
 
 func TestReleasedRaftLog(t *testing.T) {
+	tier.Full(t)
 	t.Parallel()
 	for _, archive := range []string{withChecksums, withJournal} {
 		t.Run(archive, func(t *testing.T) {
@@ -58,6 +60,7 @@ func checkReleasedLog(t *testing.T, path string) {
 }
 
 func TestReleasedRaftSnapshot(t *testing.T) {
+	tier.Full(t)
 	t.Parallel()
 	acceptAny := func(state io.Reader) error {
 		_, err := io.Copy(io.Discard, state)

@@ -17,6 +17,7 @@ import (
 
 	"github.com/localsnap/localsnap/fsm"
 	"github.com/localsnap/localsnap/integration/testkit/testseed"
+	"github.com/localsnap/localsnap/integration/testkit/tier"
 	"github.com/localsnap/localsnap/internal/sleep"
 )
 
@@ -32,6 +33,7 @@ var (
 // A seed selects the kinds and rates of the faults. It does not fix the order of goroutines or the library's
 // timers, so a failure prints the run's events, and may need many runs of its seed (-count) to recur.
 func TestRandomFaults(t *testing.T) {
+	tier.Full(t)
 	t.Parallel()
 	var total tally
 	runs := 0 // -run may select fewer than -raft.runs

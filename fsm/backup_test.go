@@ -8,6 +8,8 @@ import (
 	"testing"
 
 	"github.com/google/go-cmp/cmp"
+
+	"github.com/localsnap/localsnap/integration/testkit/tier"
 )
 
 // Format 12 keeps the whole text of a refusal, so its receipts are the largest.
@@ -47,6 +49,7 @@ func compactBackup(f *FSM) []byte {
 
 // The copy takes several transactions for a bucket of this size.
 func TestCompactBackupOfALargeState(t *testing.T) {
+	tier.Full(t)
 	t.Parallel()
 	f := open(t)
 	commands := []Command{Upgrade{Format: Format}}

@@ -6,6 +6,7 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/localsnap/localsnap/integration/testkit/tier"
 	"github.com/localsnap/localsnap/internal/phrase"
 )
 
@@ -94,6 +95,7 @@ func TestOutdatedSnapshotNeedsNoCut(t *testing.T) {
 
 // A server learns a birth only a few times a second. No eviction may overtake it, however the users share the limit.
 func TestEvictionsRefuseNoRecentBirth(t *testing.T) {
+	tier.Full(t)
 	t.Parallel()
 	const weight = 50
 	padding := strings.Repeat(" ", (weight-1)<<10)

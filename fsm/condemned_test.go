@@ -11,6 +11,7 @@ import (
 
 	"github.com/localsnap/localsnap/chunkserver/chunk"
 	"github.com/localsnap/localsnap/integration/testkit/testseed"
+	"github.com/localsnap/localsnap/integration/testkit/tier"
 )
 
 // manyClones needs three commands.
@@ -61,6 +62,7 @@ func isBehind(t *testing.T, f *FSM) bool {
 }
 
 func TestLargeDeletionFinishesInLaterCommands(t *testing.T) {
+	tier.Full(t)
 	t.Parallel()
 	for name, c := range map[string]struct {
 		by        Maker

@@ -5,6 +5,8 @@ import (
 	"reflect"
 	"slices"
 	"testing"
+
+	"github.com/localsnap/localsnap/integration/testkit/tier"
 )
 
 func TestEventsAreMergedAndBounded(t *testing.T) {
@@ -35,6 +37,7 @@ func TestEventsAreMergedAndBounded(t *testing.T) {
 
 // Each deletion records an event, so finding its earlier occurrence must not scan the others.
 func TestRecurrenceIsFoundWithoutAScan(t *testing.T) {
+	tier.Full(t)
 	t.Parallel()
 	f := open(t)
 	note := func(i int, at uint64) RecordEvents {

@@ -19,14 +19,16 @@ import (
 	"github.com/google/uuid"
 	"go.etcd.io/bbolt"
 	bbolterrors "go.etcd.io/bbolt/errors"
+
+	"github.com/localsnap/localsnap/integration/testkit/tier"
 )
 
 const gib = 1 << 30
 
-// skipIfShort skips a long test that has no concurrency for the race detector to check.
+// skipIfShort skips a long test in the quick tier and with -short. It has no concurrency for the race detector to check.
 func skipIfShort(t *testing.T) {
 	t.Helper()
-	if testing.Short() {
+	if tier.Short() {
 		t.Skip("long and sequential")
 	}
 }
@@ -332,7 +334,7 @@ func TestEqualLogsGiveEqualStates(t *testing.T) {
 	t.Parallel()
 	seed := testSeed(t)
 	entries := 1500
-	if testing.Short() {
+	if tier.Short() {
 		entries = 200
 	}
 	log := randomLog(t, rand.New(rand.NewPCG(seed, 1)), entries)

@@ -8,6 +8,7 @@ import (
 	"github.com/google/uuid"
 
 	"github.com/localsnap/localsnap/chunkserver/chunk"
+	"github.com/localsnap/localsnap/integration/testkit/tier"
 )
 
 // An imageWalk applies random commands to the image volume /v. It remembers the sequence numbers at which drafts have
@@ -22,6 +23,7 @@ type imageWalk struct {
 // No reader ever sees a write of a draft that was not saved, whichever commands come between the jobs. Nor does an idle
 // head keep such a write.
 func TestUnsavedContentNeverBecomesAnImage(t *testing.T) {
+	tier.Full(t)
 	t.Parallel()
 	w := imageWalk{scene: &scene{t: t, Trial: NewTrial()}, rng: rand.New(rand.NewPCG(testSeed(t), 0)), counts: map[string]int{}}
 	for range 150 {

@@ -7,11 +7,13 @@ import (
 	"github.com/google/uuid"
 
 	"github.com/localsnap/localsnap/integration/testkit/testseed"
+	"github.com/localsnap/localsnap/integration/testkit/tier"
 )
 
 // The table of TestInterplay has one operation in each cell. This test plays its rows in random orders, to reach
 // the states that need several features at once.
 func TestRandomOrdersOfTheTable(t *testing.T) {
+	tier.Full(t)
 	t.Parallel()
 	const walks, length = 400, 40
 	random := testseed.Rand(t, 0)

@@ -8,6 +8,8 @@ import (
 	"reflect"
 	"strings"
 	"testing"
+
+	"github.com/localsnap/localsnap/integration/testkit/tier"
 )
 
 // A keyedStep is one entry of a log that a release has applied, with the results of that release.
@@ -23,6 +25,7 @@ type keyedStep struct {
 // Version 0.9.0 wrote the fixture. Each of its logs upgrades a new cluster to format 12, and then has only keyed
 // commands. Never regenerate it: gate the change that has made this test fail.
 func TestKeyedCommandsOfFormat12KeepTheirResults(t *testing.T) {
+	tier.Full(t)
 	t.Parallel()
 	var logs [][]keyedStep
 	must(json.Unmarshal(gunzip(t, "testdata/c9345904/keyed.gz"), &logs))
@@ -34,24 +37,28 @@ func TestKeyedCommandsOfFormat12KeepTheirResults(t *testing.T) {
 // That version wrote the fixture, so never regenerate it either. Many of its logs are random walks of an image volume.
 // It uses gob, because a JSON string cannot hold the type bytes from 128 on.
 func TestKeyedCommandsOfFormat13KeepTheirResults(t *testing.T) {
+	tier.Full(t)
 	t.Parallel()
 	replayKeyedLogs(t, readKeyedLogs(t, "testdata/206d75c5/keyed.gob.gz"), 13)
 }
 
 // The same holds for format 14 and version 0.11.0, which wrote this fixture.
 func TestKeyedCommandsOfFormat14KeepTheirResults(t *testing.T) {
+	tier.Full(t)
 	t.Parallel()
 	replayKeyedLogs(t, readKeyedLogs(t, "testdata/99f9306c/keyed.gob.gz"), 14)
 }
 
 // The same holds for format 15 and version 0.12.0, which wrote this fixture. Its requests have births.
 func TestKeyedCommandsOfFormat15KeepTheirResults(t *testing.T) {
+	tier.Full(t)
 	t.Parallel()
 	replayKeyedLogs(t, readKeyedLogs(t, "testdata/8bdc0088/keyed.gob.gz"), 15)
 }
 
 // The same holds for format 16 and version 0.13.0, which wrote this fixture with Go 1.26.
 func TestKeyedCommandsOfFormat16KeepTheirResults(t *testing.T) {
+	tier.Full(t)
 	t.Parallel()
 	replayKeyedLogs(t, readKeyedLogs(t, "testdata/24b04b41/keyed.gob.gz"), 16)
 }

@@ -5,6 +5,8 @@ import (
 	"testing"
 
 	"github.com/google/uuid"
+
+	"github.com/localsnap/localsnap/integration/testkit/tier"
 )
 
 // A largeGroup has so many scheduled snapshots that no command examines them all.
@@ -93,6 +95,7 @@ func (g *largeGroup) unscheduled() (commands []PruneSets) {
 }
 
 func TestCommandsOfLargeGroupsReadLittle(t *testing.T) {
+	tier.Full(t)
 	t.Parallel()
 	reads := func(sets int) (run, removal, prune uint64) {
 		g := newLargeGroup(t, sets)
@@ -138,6 +141,7 @@ func TestPruneAfterRunKeepsThePolicy(t *testing.T) {
 
 // The leader ends after its first command. Meanwhile a user clones a snapshot, and sets a new schedule.
 func TestRemovalOfScheduleSurvivesItsLeader(t *testing.T) {
+	tier.Full(t)
 	t.Parallel()
 	g := newLargeGroup(t, 70)
 	oldest := g.sets()[69]

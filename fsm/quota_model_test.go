@@ -5,12 +5,14 @@ import (
 
 	"github.com/localsnap/localsnap/chunkserver/chunk"
 	"github.com/localsnap/localsnap/integration/testkit/testseed"
+	"github.com/localsnap/localsnap/integration/testkit/tier"
 	"pgregory.net/rapid"
 )
 
 // No accepted command raises a user above quota. Every random test checks that property (see
 // checkQuotas); this one favors the commands that change sizes.
 func TestQuotasHold(t *testing.T) {
+	tier.Full(t)
 	t.Parallel()
 	testseed.Check(t, func(rt *rapid.T) {
 		play(t, rt, 40, func(p *player) {

@@ -4,9 +4,12 @@ import (
 	"testing"
 
 	"github.com/google/go-cmp/cmp"
+
+	"github.com/localsnap/localsnap/integration/testkit/tier"
 )
 
 func TestManagersLeaveTokensForAdministrators(t *testing.T) {
+	tier.Full(t)
 	t.Parallel()
 	f, manager := open(t), Token{Hash: TokenHash{0, 0, 1}, User: "cloud", Prefix: "t-"}
 	do(t, f, Upgrade{Format: Format}, CreateToken{manager})

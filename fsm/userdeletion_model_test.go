@@ -10,6 +10,7 @@ import (
 	"github.com/google/uuid"
 
 	"github.com/localsnap/localsnap/chunkserver/chunk"
+	"github.com/localsnap/localsnap/integration/testkit/tier"
 )
 
 // A tenantModel lets three users build families of clones from each other's snapshots, while ann is deleted. The steps of
@@ -22,9 +23,10 @@ type tenantModel struct {
 }
 
 func TestUserDeletionModel(t *testing.T) {
+	tier.Full(t)
 	t.Parallel()
 	seeds, counts := uint64(200), make(map[string]int)
-	if testing.Short() {
+	if tier.Short() {
 		seeds = 30
 	}
 

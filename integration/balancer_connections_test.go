@@ -15,6 +15,7 @@ import (
 	"time"
 
 	"github.com/localsnap/localsnap/integration/internal/balancer"
+	"github.com/localsnap/localsnap/integration/testkit/tier"
 )
 
 // replyWithAddress is a fake server that tells which one it is.
@@ -197,9 +198,7 @@ func (s *stalledServer) stall() {
 
 // Connections outlast a pause of a few seconds.
 func TestBalancerKeepsConnections(t *testing.T) {
-	if testing.Short() {
-		t.Skip("takes six seconds")
-	}
+	tier.Long(t) // takes six seconds
 	eachBalancer(t, func(t *testing.T, kind balancer.Kind) {
 		var pauses sync.WaitGroup // they mostly sleep, so they need no turn among the parallel tests
 		for name, test := range map[string]func(*testing.T, balancer.Kind){

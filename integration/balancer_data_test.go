@@ -15,13 +15,12 @@ import (
 	"github.com/localsnap/localsnap/api/client"
 	"github.com/localsnap/localsnap/api/volumeio"
 	"github.com/localsnap/localsnap/integration/internal/balancer"
+	"github.com/localsnap/localsnap/integration/testkit/tier"
 )
 
 // A program writes through the balancer while each server is killed in turn. curl then resumes a download of the result.
 func TestDataRoutesBehindABalancer(t *testing.T) {
-	if testing.Short() {
-		t.Skip("kills three servers")
-	}
+	tier.Long(t) // kills three servers
 	need(t, "curl")
 	eachBalancer(t, testDataRoutesBehindABalancer)
 }

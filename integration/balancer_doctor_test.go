@@ -7,9 +7,11 @@ import (
 	"time"
 
 	"github.com/localsnap/localsnap/integration/internal/balancer"
+	"github.com/localsnap/localsnap/integration/testkit/tier"
 )
 
 func TestDoctorNamesTheServersThatHAProxyOmits(t *testing.T) {
+	tier.Full(t)
 	t.Parallel()
 	r := startRoles(t)
 	setup := balancer.Setup{Kind: balancer.HAProxy, Listen: r.address(45), Servers: []string{r.address(0), r.address(1)}}
@@ -27,6 +29,7 @@ func TestDoctorNamesTheServersThatHAProxyOmits(t *testing.T) {
 }
 
 func TestDoctorNamesABalancerThatReachesNoServer(t *testing.T) {
+	tier.Full(t)
 	t.Parallel()
 	r := startRoles(t)
 	setup := balancer.Setup{Kind: balancer.HAProxy, Listen: r.address(45), Servers: []string{r.address(0)}}

@@ -14,6 +14,7 @@ import (
 
 	"github.com/localsnap/localsnap/api/client"
 	"github.com/localsnap/localsnap/integration/internal/balancer"
+	"github.com/localsnap/localsnap/integration/testkit/tier"
 )
 
 // checkRefusal checks that a balancer's own response is the API's error with that code, and closes it.
@@ -148,6 +149,7 @@ func TestHAProxyNamesAMissingVariable(t *testing.T) {
 
 // The check passes the files that HAProxy reads as meant. For any other it names the line and the cause, but no token.
 func TestCheckCurveTokens(t *testing.T) {
+	tier.Full(t)
 	t.Parallel()
 	const token = "SECRET234567"
 	for text, want := range map[string]string{

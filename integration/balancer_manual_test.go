@@ -17,6 +17,7 @@ import (
 	"github.com/localsnap/localsnap/api/client"
 	"github.com/localsnap/localsnap/deploy"
 	"github.com/localsnap/localsnap/integration/internal/balancer"
+	"github.com/localsnap/localsnap/integration/testkit/tier"
 	"github.com/localsnap/localsnap/internal/launch"
 )
 
@@ -25,7 +26,8 @@ const balancerPage = "install/balancer.md"
 // TestBalancerManual follows the manual from a cluster with TLS to a balancer with a plain port. The API's examples
 // run unchanged at that port. A client that never retries then outlasts a join, a new certificate and a dead server.
 func TestBalancerManual(t *testing.T) {
-	if testing.Short() || *withMachines {
+	tier.Long(t)
+	if *withMachines {
 		t.Skip("starts four pretended machines")
 	}
 	need(t, "haproxy", "curl", "pgrep")

@@ -16,6 +16,7 @@ import (
 
 	"github.com/localsnap/localsnap/chunkserver/wire/identity"
 	"github.com/localsnap/localsnap/integration/internal/balancer"
+	"github.com/localsnap/localsnap/integration/testkit/tier"
 	"github.com/localsnap/localsnap/internal/launch"
 )
 
@@ -132,9 +133,7 @@ func TestHAProxyResolvesNames(t *testing.T) {
 // nginx serves with servers that it lists by a DNS name or an IPv6 address. It accepts only a server's certificate there.
 func TestNginxBalancerTakesNamesAndIPv6(t *testing.T) {
 	t.Parallel()
-	if testing.Short() {
-		t.Skip("nginx runs in make test-long")
-	}
+	tier.Long(t)
 	need(t, "nginx")
 
 	for _, c := range []struct {

@@ -15,12 +15,14 @@ import (
 	"time"
 
 	"github.com/localsnap/localsnap/integration/internal/balancer"
+	"github.com/localsnap/localsnap/integration/testkit/tier"
 	"github.com/localsnap/localsnap/internal/launch"
 )
 
 // The command line sends its token to the holder of a public certificate only with an https URL, the right host name
 // and no cluster CA. With --tls, it uses the same dialer as the roles, which never trust such a certificate.
 func TestPublicCertificate(t *testing.T) {
+	tier.Full(t)
 	t.Parallel()
 	ctx, dir := testContext(t, time.Minute), t.TempDir()
 	writeOwnCertificate(t, dir, "localhost")
@@ -70,7 +72,8 @@ func TestPublicCertificate(t *testing.T) {
 // An invitation names the balancer of a cluster that was installed as the manual says. The login is one command,
 // whether the balancer's certificate is a public one or the cluster's.
 func TestLoginThroughABalancer(t *testing.T) {
-	if testing.Short() || *withMachines {
+	tier.Long(t)
+	if *withMachines {
 		t.Skip("starts three pretended machines")
 	}
 	t.Parallel()

@@ -14,6 +14,7 @@ import (
 	"time"
 
 	"github.com/localsnap/localsnap/integration/internal/balancer"
+	"github.com/localsnap/localsnap/integration/testkit/tier"
 	"github.com/localsnap/localsnap/internal/phrase"
 )
 
@@ -268,9 +269,7 @@ func TestBalancerAvoidsTheServerThatHandedBack(t *testing.T) {
 
 // A server freezes after it has received a request.
 func TestBalancerRepeatsAfterSilence(t *testing.T) {
-	if testing.Short() {
-		t.Skip("takes twelve seconds")
-	}
+	tier.Long(t) // takes twelve seconds
 	eachBalancer(t, func(t *testing.T, kind balancer.Kind) {
 		var log copyLog
 		front := fakeServers{serve: func(_ http.ResponseWriter, r *http.Request) {

@@ -26,11 +26,13 @@ import (
 
 	"github.com/localsnap/localsnap/api/client"
 	"github.com/localsnap/localsnap/integration/internal/balancer"
+	"github.com/localsnap/localsnap/integration/testkit/tier"
 	"github.com/localsnap/localsnap/internal/launch"
 )
 
 // eachBalancer is like [balancer.Each], with parallel tests.
 func eachBalancer(t *testing.T, test func(*testing.T, balancer.Kind)) {
+	tier.Full(t)
 	t.Parallel()
 	balancer.Each(t, func(t *testing.T, kind balancer.Kind) {
 		t.Parallel()

@@ -14,6 +14,7 @@ import (
 
 	"github.com/localsnap/localsnap/api/client"
 	"github.com/localsnap/localsnap/integration/internal/balancer"
+	"github.com/localsnap/localsnap/integration/testkit/tier"
 )
 
 // checkRetryable checks that a balancer's own response is the API's retryable error, and closes it.
@@ -78,9 +79,7 @@ func TestBalancerPassesADisconnect(t *testing.T) {
 
 // A healthy server may use all ten seconds of a request's deadline.
 func TestBalancerWaitsForASlowRequest(t *testing.T) {
-	if testing.Short() {
-		t.Skip("takes ten seconds")
-	}
+	tier.Long(t) // takes ten seconds
 	eachBalancer(t, func(t *testing.T, kind balancer.Kind) {
 		front := fakeServers{serve: func(http.ResponseWriter, *http.Request) { time.Sleep(10 * time.Second) }}.startBehind(t, kind)
 		if status, body, err := front.get(front.ctx, "/"); status != http.StatusOK {

@@ -17,6 +17,8 @@ import (
 
 	"github.com/google/go-cmp/cmp"
 	"go.yaml.in/yaml/v3"
+
+	"github.com/localsnap/localsnap/integration/testkit/tier"
 )
 
 const chartDir = "../deploy/helm/localsnap"
@@ -51,6 +53,7 @@ fuse: true`, apiVersions{"snapshot.storage.k8s.io/v1", "groupsnapshot.storage.k8
 // TestChart renders and lints the chart. Compiling Helm would take minutes, so it renders with
 // text/template, as Helm does. compareWithHelm checks that the result is the same.
 func TestChart(t *testing.T) {
+	tier.Full(t)
 	t.Parallel()
 	for _, c := range chartCases {
 		t.Run(c.name, func(t *testing.T) {

@@ -16,12 +16,14 @@ import (
 
 	"github.com/localsnap/localsnap/api/client"
 	"github.com/localsnap/localsnap/api/volumeio"
+	"github.com/localsnap/localsnap/integration/testkit/tier"
 	"github.com/localsnap/localsnap/internal/launch"
 )
 
 // The provisioner has lost the reply for a claim that clones a volume in use. After an upgrade of the driver,
 // its successor must return the same clone. Without -previous, both drivers are this version.
 func TestClaimBindsAfterDriverUpgrade(t *testing.T) {
+	tier.Full(t)
 	t.Parallel()
 	must := func(err error) {
 		t.Helper()

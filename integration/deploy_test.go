@@ -17,6 +17,7 @@ import (
 
 	"github.com/localsnap/localsnap/api/client"
 	"github.com/localsnap/localsnap/integration/testkit/testneed"
+	"github.com/localsnap/localsnap/integration/testkit/tier"
 	"github.com/localsnap/localsnap/internal/launch"
 )
 
@@ -270,6 +271,7 @@ func absolute(t *testing.T, path string) string {
 
 // Each shell that is there completes a command with what localsnap says.
 func TestShellsComplete(t *testing.T) {
+	tier.Full(t)
 	t.Parallel()
 	dir := t.TempDir()
 	if err := os.Symlink(binary, filepath.Join(dir, "localsnap")); err != nil {

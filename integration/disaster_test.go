@@ -3,15 +3,15 @@ package integration
 import (
 	"testing"
 	"time"
+
+	"github.com/localsnap/localsnap/integration/testkit/tier"
 )
 
 // TestDisaster follows the manual: it installs a cluster, restarts its machines, recovers from
 // the loss of two metadata servers and then of all three, and replaces a server. All data
 // survives each step, including writes made after the backup.
 func TestDisaster(t *testing.T) {
-	if testing.Short() {
-		t.Skip("starts four machines, and restores them three times")
-	}
+	tier.Long(t) // starts four machines, and restores them three times
 	needTools(t)
 	need(t, "haproxy", "curl")
 	t.Parallel()

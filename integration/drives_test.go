@@ -4,14 +4,14 @@ import (
 	"path/filepath"
 	"testing"
 	"time"
+
+	"github.com/localsnap/localsnap/integration/testkit/tier"
 )
 
 // TestDrives follows the page on drives, with directories in the place of devices. It then tries the
 // commands on stores that they must not erase or adopt.
 func TestDrives(t *testing.T) {
-	if testing.Short() {
-		t.Skip("starts three machines")
-	}
+	tier.Long(t) // starts three machines
 	needTools(t)
 	t.Parallel()
 	ctx, site := testContext(t, 5*time.Minute), newPretended(t)

@@ -6,15 +6,14 @@ import (
 	"testing"
 	"time"
 
+	"github.com/localsnap/localsnap/integration/testkit/tier"
 	"github.com/localsnap/localsnap/internal/sleep"
 )
 
 // TestNodeJobs follows the manual: it replaces a dead machine of three, puts one in maintenance, restarts
 // the cluster, adds a machine and retires another. Commands are killed half way, and no data is lost.
 func TestNodeJobs(t *testing.T) {
-	if testing.Short() {
-		t.Skip("long")
-	}
+	tier.Long(t)
 	needTools(t)
 	t.Parallel()
 	ctx := testContext(t, 10*time.Minute)

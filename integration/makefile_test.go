@@ -20,7 +20,7 @@ quickly() { timeout 30 make -s -o deps -o lint-perl GO="$lab/go" "$@" <>"$lab/te
 commit() { git init -q; git add .; git -c user.name=a -c user.email=a@example.com -c commit.gpgsign=false commit -qm all; }
 
 cd 'my projects'
-(cd "$0" && cp --parents Makefile .gitignore .ci/changed .ci/files .ci/phrases .ci/skips "$OLDPWD")
+(cd "$0" && cp --parents Makefile .gitignore .ci/changed .ci/files .ci/lint .ci/phrases .ci/skips "$OLDPWD")
 echo 'module lab' >go.mod
 echo 'package app' >app/app.go
 `

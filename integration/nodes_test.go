@@ -12,6 +12,7 @@ import (
 
 	"github.com/localsnap/localsnap/fsm"
 	"github.com/localsnap/localsnap/integration/testkit/testneed"
+	"github.com/localsnap/localsnap/integration/testkit/tier"
 	"github.com/localsnap/localsnap/internal/launch"
 )
 
@@ -50,9 +51,7 @@ func TestDriveDowngrade(t *testing.T) {
 
 // runOnNodes runs testdata/nodes.sh, and then a story that needs some tools.
 func runOnNodes(t *testing.T, story string, tools ...string) {
-	if testing.Short() {
-		t.Skip("long")
-	}
+	tier.Long(t)
 	need(t, tools...)
 	testneed.Root(t)
 	t.Parallel()

@@ -18,14 +18,13 @@ import (
 
 	"github.com/localsnap/localsnap/integration/testkit/browsertest"
 	"github.com/localsnap/localsnap/integration/testkit/testneed"
+	"github.com/localsnap/localsnap/integration/testkit/tier"
 )
 
 // TestLoginWithOwnCertificate follows the manual to a load balancer that has a certificate of the operator's
 // own. A browser that trusts only that certificate logs in through it, and submits a form.
 func TestLoginWithOwnCertificate(t *testing.T) {
-	if testing.Short() {
-		t.Skip("starts four machines and a browser")
-	}
+	tier.Long(t) // starts four machines and a browser
 	need(t, "haproxy", "curl")
 	testneed.Chromium(t)
 	t.Parallel()

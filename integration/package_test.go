@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/localsnap/localsnap/integration/internal/source"
+	"github.com/localsnap/localsnap/integration/testkit/tier"
 )
 
 // TestPackageUpgrade upgrades the package of a release whose configuration files were edited. dpkg
@@ -49,6 +50,7 @@ func TestPackageUpgrade(t *testing.T) {
 // A purge deletes the settings and the machine's certificates. It keeps all other files and names them, because
 // data cannot be read without its keys.
 func TestPurgeKeepsKeys(t *testing.T) {
+	tier.Full(t)
 	t.Parallel()
 	const script = `
 		config=$DPKG_ROOT/etc/localsnap

@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/localsnap/localsnap/integration/testkit/testneed"
+	"github.com/localsnap/localsnap/integration/testkit/tier"
 )
 
 var ungrouped = flag.Bool("ungrouped", false, "run TestPostgresGroup without its group, to see it fail")
@@ -22,9 +23,7 @@ func TestPostgresMove(t *testing.T) { runWithPostgres(t, "postgres-move.sh") }
 
 // runWithPostgres runs a script of testdata beside two clusters and a busy database.
 func runWithPostgres(t *testing.T, name string) {
-	if testing.Short() {
-		t.Skip("long")
-	}
+	tier.Long(t)
 	need(t, "pg_ctlcluster", "nbdfuse", "mkfs.ext4")
 	testneed.Root(t)
 	t.Parallel()

@@ -8,10 +8,13 @@ import (
 	"strings"
 	"testing"
 	"testing/fstest"
+
+	"github.com/localsnap/localsnap/integration/testkit/tier"
 )
 
 // The files of localsnap-proxmox exist, and its installation adds one rule to LVM's filter.
 func TestProxmoxPackage(t *testing.T) {
+	tier.Full(t)
 	t.Parallel()
 	config, err := os.ReadFile("../deploy/proxmox/nfpm.yaml")
 	if err != nil {

@@ -20,15 +20,14 @@ import (
 	"github.com/localsnap/localsnap/integration/internal/qemu"
 	"github.com/localsnap/localsnap/integration/testkit/polltest"
 	"github.com/localsnap/localsnap/integration/testkit/testneed"
+	"github.com/localsnap/localsnap/integration/testkit/tier"
 )
 
 // TestProxmox calls the storage plugin under perl -T, in the order in which Proxmox does. It goes through
 // Proxmox's own PVE::Storage if that is installed or on PERL5LIB, and otherwise through a stand-in. It
 // reads no guests and changes no storage of a real node.
 func TestProxmox(t *testing.T) {
-	if testing.Short() {
-		t.Skip("runs with make test-long")
-	}
+	tier.Long(t)
 	need(t, "perl", "unshare", "nsenter", "nbdfuse", "nbdinfo", "qemu-nbd", "qemu-system-x86_64", "gcc")
 	testneed.Root(t)
 	t.Parallel()

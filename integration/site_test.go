@@ -13,6 +13,7 @@ import (
 
 	"github.com/localsnap/localsnap/api/client"
 	"github.com/localsnap/localsnap/integration/testkit/pages"
+	"github.com/localsnap/localsnap/integration/testkit/tier"
 	"github.com/localsnap/localsnap/internal/launch"
 )
 
@@ -269,9 +270,7 @@ func (s *devSite) shell(script string) (string, error) {
 
 // TestSiteRecovery follows the manual with one process per site, and a directory. TestSiteDrill is its long form.
 func TestSiteRecovery(t *testing.T) {
-	if testing.Short() {
-		t.Skip("runs with make test-long")
-	}
+	tier.Long(t)
 	needTools(t)
 	t.Parallel()
 	m := newSiteManual(t)

@@ -16,16 +16,17 @@ import (
 	"github.com/localsnap/localsnap/api/client"
 	"github.com/localsnap/localsnap/integration/internal/modeldrive"
 	"github.com/localsnap/localsnap/integration/testkit/testneed"
+	"github.com/localsnap/localsnap/integration/testkit/tier"
 )
 
-// binary is the localsnap that all tests run.
+// binary is the localsnap that the tests run. The quick tier builds none.
 var binary string
 
 func TestMain(m *testing.M) {
 	modeldrive.ServeIfChild()
 	flag.Parse()
 	selectSuites()
-	if binary = os.Getenv(isolatedBinary); binary != "" {
+	if binary = os.Getenv(isolatedBinary); binary != "" || tier.Quick() {
 		os.Exit(m.Run())
 	}
 	dir, err := os.MkdirTemp("", "localsnap-test-")
@@ -77,6 +78,7 @@ func beginAllSmall(t *testing.T, dir string) {
 
 func beginSmall(t *testing.T, dir string) {
 	t.Helper()
+	tier.Full(t)
 	if err := BeginSmall(dir); err != nil {
 		t.Fatal(err)
 	}

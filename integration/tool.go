@@ -29,7 +29,7 @@ func LookPath(tool string) (string, error) { return program.Find(tool) }
 // builtVersion is the version that Build stamps into the binary.
 const builtVersion = "0.0.0-built"
 
-// builtVariable names the binary that "make test" has built for all packages, with builtVersion.
+// builtVariable names the binary that "make test-all" has built for all packages, with builtVersion.
 const builtVariable = "LOCALSNAP_TEST_BINARY"
 
 // Build compiles a static localsnap, like the released one, to the path binary. If the environment

@@ -11,10 +11,13 @@ import (
 	"time"
 
 	"github.com/google/go-cmp/cmp"
+
+	"github.com/localsnap/localsnap/integration/testkit/tier"
 )
 
 // The build stamps a version into the binary, which doctor uses to find outdated processes.
 func TestVersion(t *testing.T) {
+	tier.Full(t)
 	out, err := exec.Command(binary, "--version").Output()
 	if got := strings.TrimSpace(string(out)); err != nil || got != builtVersion {
 		t.Errorf("version = %q, %v, want %q", got, err, builtVersion)
@@ -74,6 +77,7 @@ func TestWait(t *testing.T) {
 }
 
 func TestRunErrorIncludesOutput(t *testing.T) {
+	tier.Full(t)
 	if out, err := run(t.Context(), t.TempDir(), "sh", "-c", "pwd"); err != nil || !strings.HasPrefix(out, "/") {
 		t.Errorf("pwd: %q, %v", out, err)
 	}
@@ -90,6 +94,7 @@ func TestRunErrorIncludesOutput(t *testing.T) {
 
 // TestStartFails starts programs that are not localsnap.
 func TestStartFails(t *testing.T) {
+	tier.Full(t)
 	t.Parallel()
 	fails := func(ctx context.Context, dir, does, want string) {
 		t.Helper()

@@ -12,7 +12,7 @@ permissions:
 jobs:
   test:
     runs-on: ubuntu-24.04
-    timeout-minutes: 45
+    timeout-minutes: 90
     steps:
       - uses: actions/checkout@v5
         with:
@@ -23,4 +23,4 @@ jobs:
           go-version: "1.27"
           check-latest: true
       # The tests need root for loop devices and network namespaces.
-      - run: sudo env "PATH=$PATH" CI=true make test
+      - run: sudo env "PATH=$PATH" .ci/run

@@ -7,6 +7,7 @@ import (
 	"testing"
 
 	"github.com/localsnap/localsnap/integration/testkit/testseed"
+	"github.com/localsnap/localsnap/integration/testkit/tier"
 )
 
 func snapshotsUpTo(count int) (list []Snapshot) {
@@ -57,6 +58,7 @@ func TestAll(t *testing.T) {
 
 // Before each request, others create, change and delete snapshots all over the list.
 func TestAllWhileChanging(t *testing.T) {
+	tier.Full(t)
 	t.Parallel()
 	for _, changes := range []int{1, pageOverlap, 5 * pageOverlap, 3 * pageSize} {
 		random := testseed.Rand(t, uint64(changes))

@@ -8,11 +8,14 @@ import (
 	"time"
 
 	"go.etcd.io/bbolt"
+
+	"github.com/localsnap/localsnap/integration/testkit/tier"
 )
 
 // A child process shares its parent's locks until it has executed its program. A reader that only
 // closed its file would leave its lock behind for that time.
 func TestReadersUnlockWhileChildrenStart(t *testing.T) {
+	tier.Full(t)
 	readers := map[string]func(path string) error{
 		"Check": Check,
 		"Open": func(path string) error {

@@ -16,6 +16,7 @@ import (
 	"pgregory.net/rapid"
 
 	"github.com/localsnap/localsnap/integration/testkit/testseed"
+	"github.com/localsnap/localsnap/integration/testkit/tier"
 )
 
 // bothReplies runs a test with simple and with structured replies.
@@ -118,7 +119,7 @@ func TestRequests(t *testing.T) {
 			if test.replies == simple && withChunks || test.replies == structured && !withChunks {
 				continue
 			}
-			if testing.Short() && test.export == "big" {
+			if tier.Short() && test.export == "big" {
 				continue // the race detector takes seconds for buffers of this size
 			}
 			c := open(t, address, test.export, withChunks)

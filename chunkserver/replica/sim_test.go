@@ -11,6 +11,7 @@ import (
 
 	"github.com/localsnap/localsnap/chunkserver/chunk"
 	"github.com/localsnap/localsnap/integration/testkit/testseed"
+	"github.com/localsnap/localsnap/integration/testkit/tier"
 )
 
 var (
@@ -27,7 +28,7 @@ var (
 // its end, with all members in sync. The checks are in world_test.go.
 func TestSim(t *testing.T) {
 	count := *seeds
-	if testing.Short() {
+	if tier.Short() {
 		count = min(count, 50)
 	}
 	r := simulateAll(*firstSeed, count)

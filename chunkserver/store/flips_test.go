@@ -20,6 +20,7 @@ import (
 	"github.com/localsnap/localsnap/chunkserver/store/internal/kv"
 	"github.com/localsnap/localsnap/chunkserver/store/internal/layout"
 	"github.com/localsnap/localsnap/chunkserver/store/journal"
+	"github.com/localsnap/localsnap/integration/testkit/tier"
 )
 
 var flipCount = flag.Int("flips", 42, "number of bits that TestFlippedBit flips; at most 7 with -short")
@@ -354,6 +355,7 @@ func (p *patient) heal() {
 // After a flipped bit in any kind of page, the store opens with its state, and each query returns the
 // right reply or names the chunk to restore. Afterward no space is lost.
 func TestFlippedBit(t *testing.T) {
+	tier.Full(t)
 	t.Parallel()
 	s, rng, counts, dir := newSpecimen(t), seeded(t), make(counts), quickDir(t)
 	for n := range weight(*flipCount, min(*flipCount, len(pageKinds))) {

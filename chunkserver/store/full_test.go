@@ -13,6 +13,7 @@ import (
 
 	"github.com/localsnap/localsnap/chunkserver/chunk"
 	"github.com/localsnap/localsnap/chunkserver/store/vfs"
+	"github.com/localsnap/localsnap/integration/testkit/tier"
 )
 
 func fullFileSystems() [][]string {
@@ -23,6 +24,7 @@ func fullFileSystems() [][]string {
 // another program takes the reserve too, the store stops. Acknowledged writes are intact when it
 // reopens with free space.
 func TestFullFileSystem(t *testing.T) {
+	tier.Full(t)
 	for _, mkfs := range fullFileSystems() {
 		t.Run(mkfs[0], func(t *testing.T) {
 			t.Parallel()
@@ -65,6 +67,7 @@ func TestFullFileSystem(t *testing.T) {
 // With no free byte or inode, a store still applies ordered writes, closes, opens, and frees space
 // when data is deleted.
 func TestStartsOnFullFileSystem(t *testing.T) {
+	tier.Full(t)
 	for _, mkfs := range fullFileSystems() {
 		t.Run(mkfs[0], func(t *testing.T) {
 			t.Parallel()

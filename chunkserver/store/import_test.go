@@ -22,6 +22,7 @@ import (
 	"github.com/localsnap/localsnap/chunkserver/store/journal"
 	"github.com/localsnap/localsnap/chunkserver/store/vfs"
 	"github.com/localsnap/localsnap/chunkserver/store/vfs/vfstest"
+	"github.com/localsnap/localsnap/integration/testkit/tier"
 )
 
 var must = store.Must
@@ -172,6 +173,7 @@ func sharedBlocks(t *testing.T, s *store.Store) int64 {
 
 // Each aged directory opens with its content, its history and the sharing of its clones.
 func TestAgedDirectories(t *testing.T) {
+	tier.Full(t)
 	t.Parallel()
 	native := openAged(t, vfs.Dir(extractAged(t, "bdad5f0")))
 	for name := range agedFormats {
@@ -205,6 +207,7 @@ var importStride = flag.Int("stride", 29, "TestInterruptedConversion interrupts 
 // A crash or an I/O error strikes at each disk operation of a conversion, and again in the next
 // attempt. A third attempt completes it.
 func TestInterruptedConversion(t *testing.T) {
+	tier.Full(t)
 	t.Parallel()
 	stride := store.Weight(*importStride, max(*importStride, 41))
 	for _, name := range []string{"27a315d-format5", "27a315d", "bdad5f0-import", "bdad5f0-move"} {
@@ -250,6 +253,7 @@ func interruptConversion(t *testing.T, d *vfstest.Disk, rng *rand.Rand, n int) b
 
 // Open refuses a directory that it cannot convert to the end, and leaves it to the old version.
 func TestRefusedConversionChangesNothing(t *testing.T) {
+	tier.Full(t)
 	t.Parallel()
 	var short *store.SpaceError
 	for name, test := range map[string]struct {
@@ -296,6 +300,7 @@ func (fs limitedFS) Space() (vfs.Space, error) {
 
 // The space that a refusal asks for suffices, although it is less than the layer files take.
 func TestConversionNeedsLittleSpace(t *testing.T) {
+	tier.Full(t)
 	t.Parallel()
 	for _, name := range []string{"27a315d-format5", "27a315d"} {
 		d := loadDisk(t, extractAged(t, name))
@@ -343,6 +348,7 @@ func expectBulk(t *testing.T, s *store.Store, view *chunk.View) {
 
 // A layer file with a bad sector stays until the block is repaired. Meanwhile the store serves.
 func TestConversionKeepsUnreadableFile(t *testing.T) {
+	tier.Full(t)
 	t.Parallel()
 	d := loadDisk(t, extractAged(t, "27a315d"))
 	d.Spoil(files.Name(chunk.LayerID{Ref: bulkRef, Seq: 1}), 5)
@@ -358,6 +364,7 @@ func TestConversionKeepsUnreadableFile(t *testing.T) {
 // A flatten that cannot open a layer file does not record its blocks as missing. It stops the store,
 // and is replayed.
 func TestFlattenOfInaccessibleLayerFile(t *testing.T) {
+	tier.Full(t)
 	t.Parallel()
 	d := loadDisk(t, extractAged(t, "27a315d"))
 	d.Fail("open " + files.Name(chunk.LayerID{Ref: bulkRef, Seq: 1}))
@@ -378,6 +385,7 @@ func TestFlattenOfInaccessibleLayerFile(t *testing.T) {
 
 // Inspect and Verify read a directory of any format, and leave it unchanged.
 func TestInspectAgedDirectories(t *testing.T) {
+	tier.Full(t)
 	t.Parallel()
 	last, _ := aged.ends()
 	verify := func(t *testing.T, dir string) (*store.Inspection, []store.Finding) {

@@ -25,6 +25,7 @@ import (
 	"github.com/localsnap/localsnap/chunkserver/store/journal"
 	"github.com/localsnap/localsnap/chunkserver/store/vfs"
 	"github.com/localsnap/localsnap/chunkserver/store/vfs/vfstest"
+	"github.com/localsnap/localsnap/integration/testkit/tier"
 )
 
 // The journal moves on real file systems while a client writes, and no write fails.
@@ -96,6 +97,7 @@ func eachStep(t *testing.T, from string, scenario func(r *deviceRig, arm func(),
 
 // A move survives a crash or an error at each step, and can then be repeated.
 func TestInterruptedMove(t *testing.T) {
+	tier.Full(t)
 	for _, move := range [][2]string{{"", ssd}, {ssd, otherSSD}, {ssd, ""}} {
 		t.Run(strings.ReplaceAll(fmt.Sprintf("%q", move), "/", ""), func(t *testing.T) {
 			t.Parallel()

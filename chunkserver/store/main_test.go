@@ -13,6 +13,7 @@ import (
 	"github.com/localsnap/localsnap/chunkserver/store/journal"
 	"github.com/localsnap/localsnap/chunkserver/store/vfs"
 	"github.com/localsnap/localsnap/chunkserver/store/vfs/vfstest"
+	"github.com/localsnap/localsnap/integration/testkit/tier"
 )
 
 func TestMain(m *testing.M) {
@@ -57,7 +58,7 @@ func withLatency(latency time.Duration) func(*Options) {
 
 // weight returns long, or short if the tests run with -short.
 func weight(long, short int) int {
-	if testing.Short() {
+	if tier.Short() {
 		return short
 	}
 	return long

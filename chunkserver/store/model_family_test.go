@@ -7,6 +7,7 @@ import (
 	"testing"
 
 	"github.com/localsnap/localsnap/chunkserver/chunk"
+	"github.com/localsnap/localsnap/integration/testkit/tier"
 )
 
 // A family is the model of many clones of one image with two layers. It finds faults in the sharing of index pages,
@@ -28,6 +29,7 @@ type familyClone struct {
 }
 
 func TestRandomFamilies(t *testing.T) {
+	tier.Full(t)
 	t.Parallel()
 	const steps = 150
 	for n := range uint64(max(1, *histCount/25)) {

@@ -22,10 +22,12 @@ import (
 	"github.com/localsnap/localsnap/chunkserver/store/vfs"
 	"github.com/localsnap/localsnap/integration/testkit/polltest"
 	"github.com/localsnap/localsnap/integration/testkit/testneed"
+	"github.com/localsnap/localsnap/integration/testkit/tier"
 )
 
 // A flatten copies no data on any file system.
 func TestFlattenSharesBlocks(t *testing.T) {
+	tier.Full(t)
 	t.Parallel()
 	for _, mkfs := range fileSystems([]string{"mkfs.ext4", "-q"}, []string{"mkfs.xfs", "-q"}, []string{"mkfs.btrfs", "-q"}) {
 		t.Run(mkfs[0], func(t *testing.T) {
@@ -62,6 +64,7 @@ func TestFlattenSharesBlocks(t *testing.T) {
 // Slots are written with O_DIRECT while buffered reads and readahead cover their neighbors. Both
 // kinds of read must return the latest write.
 func TestDirectAndBufferedIOAreCoherent(t *testing.T) {
+	tier.Full(t)
 	t.Parallel()
 	for _, mkfs := range fileSystems([]string{"mkfs.ext4", "-q"}, []string{"mkfs.xfs", "-q"}, []string{"mkfs.btrfs", "-q"}) {
 		t.Run(mkfs[0], func(t *testing.T) {

@@ -11,6 +11,7 @@ import (
 	"github.com/localsnap/localsnap/chunkserver/store/internal/kv"
 	"github.com/localsnap/localsnap/chunkserver/store/internal/layout"
 	"github.com/localsnap/localsnap/integration/testkit/testseed"
+	"github.com/localsnap/localsnap/integration/testkit/tier"
 )
 
 // imageMiB is the size of the image in these tests. Its records fill imagePages pages.
@@ -116,6 +117,7 @@ func TestFreedPageIsNotShared(t *testing.T) {
 }
 
 func TestCrashDuringSharing(t *testing.T) {
+	tier.Full(t)
 	t.Parallel()
 	for seed := range testseed.Range(t, 8) {
 		r := newImage(t)
@@ -198,6 +200,7 @@ func TestWriteAfterFlattenKeepsItsLSN(t *testing.T) {
 
 // A corrupt shared page costs the records of each clone. The restored records share blocks and pages again.
 func TestCorruptSharedPage(t *testing.T) {
+	tier.Full(t)
 	t.Parallel()
 	r, peer := newImage(t), newImage(t)
 	for clone := chunk.VolumeID(2); clone <= lastClone; clone++ {

@@ -9,11 +9,13 @@ import (
 	"github.com/localsnap/localsnap/chunkserver/chunk"
 	"github.com/localsnap/localsnap/chunkserver/store"
 	"github.com/localsnap/localsnap/chunkserver/store/vfs"
+	"github.com/localsnap/localsnap/integration/testkit/tier"
 )
 
 // Version 0.7.0 wrote these directories of format 8 with their journal devices. The archive "killed" is a copy of a
 // running store, whose last two writes are only on the device.
 func TestReleasedJournalDevice(t *testing.T) {
+	tier.Full(t)
 	t.Parallel()
 	for _, end := range []string{"killed", "stopped"} {
 		t.Run(end, func(t *testing.T) {

@@ -7,11 +7,13 @@ import (
 	"testing"
 
 	"github.com/localsnap/localsnap/chunkserver/chunk"
+	"github.com/localsnap/localsnap/integration/testkit/tier"
 )
 
 // A directory left by a killed process of format 4 or 5 has the right content, and
 // stays intact in use. import_test.go has aged directories.
 func TestEarlyDirectories(t *testing.T) {
+	tier.Full(t)
 	t.Parallel()
 	for _, archive := range []string{"testdata/233ac66.tar.gz", "testdata/e9f4634.tar.gz"} {
 		t.Run(filepath.Base(archive), func(t *testing.T) {

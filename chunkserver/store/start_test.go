@@ -12,6 +12,7 @@ import (
 	"testing"
 
 	"github.com/localsnap/localsnap/chunkserver/chunk"
+	"github.com/localsnap/localsnap/integration/testkit/tier"
 )
 
 var startMiB = flag.Int64("start-mib", 16, "journal that TestStart leaves behind, in MiB")
@@ -30,7 +31,7 @@ func TestStart(t *testing.T) {
 		fillJournal(t, dir)
 		return
 	}
-	if testing.Short() {
+	if tier.Short() {
 		t.Skip("writes a long journal")
 	}
 	dir := t.TempDir()

@@ -18,6 +18,7 @@ import (
 	"github.com/localsnap/localsnap/chunkserver/turn"
 	"github.com/localsnap/localsnap/chunkserver/wire"
 	"github.com/localsnap/localsnap/integration/testkit/testseed"
+	"github.com/localsnap/localsnap/integration/testkit/tier"
 	"github.com/localsnap/localsnap/internal/sleep"
 )
 
@@ -130,6 +131,7 @@ func TestUnansweredHandshakeMovesWithThePrimary(t *testing.T) {
 
 // Each attempt carries all data, so retries back off during a long outage.
 func TestLongOutageIsNotFloodedWithData(t *testing.T) {
+	tier.Full(t)
 	t.Parallel()
 	c := newCluster(t, 64*mib, chunk.Layout{})
 	v := c.attach()

@@ -20,6 +20,7 @@ import (
 	"github.com/localsnap/localsnap/chunkserver/chunk"
 	"github.com/localsnap/localsnap/integration/testkit/memnet"
 	"github.com/localsnap/localsnap/integration/testkit/polltest"
+	"github.com/localsnap/localsnap/integration/testkit/tier"
 )
 
 func dial(t *testing.T, address, session string) (*Conn, error) {
@@ -171,6 +172,7 @@ func TestRefusedGreetings(t *testing.T) {
 }
 
 func TestServerGivesUpOnSilence(t *testing.T) {
+	tier.Full(t)
 	t.Parallel()
 	address := serve(t, func(*Conn, Hello) (Handler, error) { return echo(), nil })
 	nc, err := net.Dial("tcp", address)

@@ -12,6 +12,7 @@ import (
 	"github.com/localsnap/localsnap/chunkserver/chunk"
 	"github.com/localsnap/localsnap/chunkserver/wire"
 	"github.com/localsnap/localsnap/fsm"
+	"github.com/localsnap/localsnap/integration/testkit/tier"
 )
 
 // abandonClone creates the clone /job, which expires in a second. A gateway opens it, and dies.
@@ -74,6 +75,7 @@ func TestNextLeaderFencesADisposableClone(t *testing.T) {
 }
 
 func TestManyClonesExpireAtOnce(t *testing.T) {
+	tier.Full(t)
 	virtual(t, func(t *testing.T) {
 		r := newRig(t)
 		c, _ := r.lead()

@@ -13,6 +13,7 @@ import (
 
 	"github.com/localsnap/localsnap/chunkserver/chunk"
 	"github.com/localsnap/localsnap/fsm"
+	"github.com/localsnap/localsnap/integration/testkit/tier"
 )
 
 // gate keeps operations waiting until their volume is let go.
@@ -113,6 +114,7 @@ func TestFailingJobsMakeRoom(t *testing.T) {
 // A leader is deposed when its work has come as far as the k-th operation, for
 // every k; that one takes effect or is lost. The next leader completes the work.
 func TestLeaderChangesBetweenAnyTwoOperations(t *testing.T) {
+	tier.Full(t)
 	virtual(t, func(t *testing.T) {
 		const chunks = 2
 		r := newRig(t)

@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"github.com/localsnap/localsnap/fsm"
+	"github.com/localsnap/localsnap/integration/testkit/tier"
 )
 
 // scheduled counts the snapshots that the system has made of a volume.
@@ -55,6 +56,7 @@ func TestScheduledSnapshotsAreTakenOnce(t *testing.T) {
 }
 
 func TestLeaderPrunesALargeGroup(t *testing.T) {
+	tier.Full(t)
 	virtual(t, func(t *testing.T) {
 		r := newRig(t)
 		c, depose := r.lead()

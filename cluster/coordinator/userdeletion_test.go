@@ -12,6 +12,7 @@ import (
 	"github.com/localsnap/localsnap/chunkserver/chunk"
 	"github.com/localsnap/localsnap/chunkserver/wire"
 	"github.com/localsnap/localsnap/fsm"
+	"github.com/localsnap/localsnap/integration/testkit/tier"
 )
 
 var largeUser = flag.Int("large-user", 0, "measure the deletion of a user with this many volumes")
@@ -47,6 +48,7 @@ func (r *rig) deletionOfAnn() (d fsm.UserDeletion) {
 }
 
 func TestNextLeaderContinuesTheDeletionOfAUser(t *testing.T) {
+	tier.Full(t)
 	virtual(t, func(t *testing.T) {
 		r := newRig(t)
 		c, depose := r.lead()

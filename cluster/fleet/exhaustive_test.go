@@ -16,6 +16,7 @@ import (
 
 	"github.com/localsnap/localsnap/chunkserver/chunk"
 	"github.com/localsnap/localsnap/fsm"
+	"github.com/localsnap/localsnap/integration/testkit/tier"
 )
 
 var (
@@ -50,7 +51,7 @@ func (v veto) Error() string { return "the guard vetoes a step, because " + stri
 func TestSmallCases(t *testing.T) {
 	t.Parallel()
 	n := *faultsFlag
-	if testing.Short() {
+	if tier.Short() {
 		n = 1
 	}
 	var sum outcomes

@@ -6,6 +6,7 @@ import (
 	"github.com/localsnap/localsnap/chunkserver/chunk"
 	"github.com/localsnap/localsnap/chunkserver/wire"
 	"github.com/localsnap/localsnap/fsm"
+	"github.com/localsnap/localsnap/integration/testkit/tier"
 )
 
 func TestRestoreBesideGaps(t *testing.T) {
@@ -83,6 +84,7 @@ func TestHungJournalDeviceGetsNoReplica(t *testing.T) {
 
 // The removal of a drive needs consent if it costs a machine, but not if replicas then share a journal device.
 func TestRemovalMayShareJournalDevice(t *testing.T) {
+	tier.Full(t)
 	t.Parallel()
 	faults := []fault{{sharesMachine, 2, 3}, {sharesMachine, 2, 4}, {sharesJournal, 2, 4}, {isDraining, 3, 0}}
 	r := newRig(smallCase{marked("pii"), 3, faults})

@@ -10,6 +10,7 @@ import (
 	"github.com/localsnap/localsnap/chunkserver/chunk"
 	"github.com/localsnap/localsnap/cluster/fleet"
 	"github.com/localsnap/localsnap/fsm"
+	"github.com/localsnap/localsnap/integration/testkit/tier"
 )
 
 const (
@@ -94,7 +95,7 @@ func (w *world) checkAlone(config chunk.Copyset) {
 func scenario(t *testing.T, seeds uint64, happen func(*world)) {
 	t.Helper()
 	t.Parallel()
-	if testing.Short() {
+	if tier.Short() {
 		seeds = 1
 	}
 	state := fsm.NewTrial()

@@ -19,6 +19,7 @@ import (
 	"github.com/localsnap/localsnap/cluster/fleet"
 	"github.com/localsnap/localsnap/fsm"
 	"github.com/localsnap/localsnap/integration/testkit/testseed"
+	"github.com/localsnap/localsnap/integration/testkit/tier"
 )
 
 const defaultSchedules = 1000
@@ -31,7 +32,7 @@ var (
 
 // scheduleCount returns the number of schedules to run.
 func scheduleCount() uint64 {
-	if testing.Short() {
+	if tier.Short() {
 		return min(*schedules, 20)
 	}
 	return *schedules

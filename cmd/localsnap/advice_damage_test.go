@@ -21,6 +21,7 @@ import (
 	"github.com/localsnap/localsnap/cluster/address"
 	"github.com/localsnap/localsnap/cmd/role"
 	"github.com/localsnap/localsnap/integration/testkit/polltest"
+	"github.com/localsnap/localsnap/integration/testkit/tier"
 	"github.com/localsnap/localsnap/internal/launch"
 )
 
@@ -29,6 +30,7 @@ import (
 // The test is not parallel, because it starts 13 servers at once in this process. On a busy machine, the clusters of
 // other tests would lose their leaders meanwhile.
 func TestAdviceReplacesDamagedServer(t *testing.T) {
+	tier.Full(t)
 	var cases sync.WaitGroup // they mostly wait for timeouts, so more of them can overlap than t.Parallel allows
 	defer cases.Wait()
 	for _, c := range []struct {

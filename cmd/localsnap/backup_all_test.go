@@ -12,13 +12,14 @@ import (
 
 	"github.com/localsnap/localsnap/cluster/address"
 	"github.com/localsnap/localsnap/cmd/role"
+	"github.com/localsnap/localsnap/integration/testkit/tier"
 	"github.com/localsnap/localsnap/internal/launch"
 )
 
 // After a metadata restore with only empty chunkservers, doctor names the way out, and backups and
 // restores fail at once instead of blocking.
 func TestRestoreWithoutReplicas(t *testing.T) {
-	if testing.Short() {
+	if tier.Short() {
 		t.Skip("starts two clusters")
 	}
 	t.Parallel()

@@ -56,6 +56,7 @@ func useBucket(t *testing.T, bucket http.Handler) {
 }
 
 func TestNewBucketNeedsAKey(t *testing.T) {
+	tier.Full(t)
 	bucket, key := new(placetest.Memory), filepath.Join(t.TempDir(), "key")
 	useBucket(t, bucket.S3())
 	if err := run(t.Context(), []string{"backup", "key", key}, io.Discard, io.Discard); err != nil {
@@ -95,6 +96,7 @@ func TestNewBucketNeedsAKey(t *testing.T) {
 
 // Only a job that prunes needs the right to delete.
 func TestJobSetWarnsIfItCannotDelete(t *testing.T) {
+	tier.Full(t)
 	var denies atomic.Bool
 	bucket := new(placetest.Memory).S3()
 	useBucket(t, http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
@@ -120,6 +122,7 @@ func TestJobSetWarnsIfItCannotDelete(t *testing.T) {
 
 // TestJobCommandsNameWhatIsLeft follows the advice of the commands that set, run and remove a job.
 func TestJobCommandsNameWhatIsLeft(t *testing.T) {
+	tier.Full(t)
 	t.Parallel()
 	expect := commandsOnDev(t)
 	original, copied, list := t.TempDir(), t.TempDir(), "--repositories="+filepath.Join(t.TempDir(), "repositories.conf")

@@ -18,6 +18,7 @@ import (
 	"github.com/localsnap/localsnap/cmd/internal/setup"
 	"github.com/localsnap/localsnap/cmd/role"
 	"github.com/localsnap/localsnap/integration/testkit/polltest"
+	"github.com/localsnap/localsnap/integration/testkit/tier"
 	"github.com/localsnap/localsnap/internal/launch"
 )
 
@@ -36,6 +37,7 @@ func nodeWithServer(t *testing.T, id, dir string) *role.Node {
 }
 
 func TestNodeWorksAfterLeave(t *testing.T) {
+	tier.Full(t)
 	t.Parallel()
 	ctx, here := t.Context(), setup.Dirs{ConfigDir: t.TempDir(), DataDir: t.TempDir()}
 	first, second := nodeWithServer(t, "m1", t.TempDir()), nodeWithServer(t, "m2", here.DataDir)

@@ -19,11 +19,13 @@ import (
 	"github.com/localsnap/localsnap/cluster/address"
 	"github.com/localsnap/localsnap/cmd/role"
 	"github.com/localsnap/localsnap/integration/testkit/polltest"
+	"github.com/localsnap/localsnap/integration/testkit/tier"
 	"github.com/localsnap/localsnap/internal/launch"
 )
 
 // The copyset, chunkserver, top and doctor commands report a chunkserver's outage and recovery.
 func TestClusterIsShown(t *testing.T) {
+	tier.Full(t)
 	t.Parallel()
 	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 	defer cancel()

@@ -15,6 +15,7 @@ import (
 	"github.com/localsnap/localsnap/chunkserver/wire/identity"
 	"github.com/localsnap/localsnap/cluster/address"
 	"github.com/localsnap/localsnap/cmd/role"
+	"github.com/localsnap/localsnap/integration/testkit/tier"
 	"github.com/localsnap/localsnap/internal/launch"
 )
 
@@ -62,6 +63,7 @@ func onlyPrograms(t *testing.T) string {
 }
 
 func TestBundleHoldsNoSecrets(t *testing.T) {
+	tier.Full(t)
 	must := func(errs ...error) {
 		t.Helper()
 		if err := errors.Join(errs...); err != nil {
@@ -142,6 +144,7 @@ func TestBundleHoldsNoSecrets(t *testing.T) {
 }
 
 func TestBundleOfDeadCluster(t *testing.T) {
+	tier.Full(t)
 	onlyPrograms(t)
 	t.Setenv("LOCALSNAP_CONFIG_DIR", filepath.Join(t.TempDir(), "none"))
 	dead := []string{"--servers", address.Loopback(freePorts(t)).String(), "--data", stoppedStore(t), "--timeout", "1s"}

@@ -7,11 +7,13 @@ import (
 
 	"github.com/localsnap/localsnap/api/client"
 	"github.com/localsnap/localsnap/cmd/role"
+	"github.com/localsnap/localsnap/integration/testkit/tier"
 	"github.com/localsnap/localsnap/internal/launch"
 )
 
 // doctor examines the dev cluster in ./data only if that may be the cluster at which it is pointed.
 func TestDoctorSkipsAnotherDevCluster(t *testing.T) {
+	tier.Full(t)
 	other := startDev(t)
 	own := &role.Dev{Dir: t.TempDir(), APIPort: freePorts(t), Version: version, Store: smallStore}
 	own.NBDPort = own.APIPort + 40

@@ -21,6 +21,7 @@ import (
 	"github.com/localsnap/localsnap/api/client"
 	"github.com/localsnap/localsnap/chunkserver/nbd"
 	"github.com/localsnap/localsnap/integration/testkit/testseed"
+	"github.com/localsnap/localsnap/integration/testkit/tier"
 	"github.com/localsnap/localsnap/internal/quote"
 )
 
@@ -35,7 +36,7 @@ var (
 // The test is not parallel. Its two clusters run in this process, and status fails while they have no leader.
 // On a busy machine, further clusters in the process would delay their heartbeats.
 func TestExtremeValues(t *testing.T) {
-	if testing.Short() {
+	if tier.Short() {
 		t.Skip("long")
 	}
 	t.Log("seed", *extremesSeed)

@@ -7,10 +7,12 @@ import (
 
 	"github.com/localsnap/localsnap/api/client"
 	"github.com/localsnap/localsnap/cmd/internal/apitest"
+	"github.com/localsnap/localsnap/integration/testkit/tier"
 )
 
 // A program uses the invitation and the login that the commands have made, as the comment of package client shows.
 func TestProgramOpensInvitationAndLogin(t *testing.T) {
+	tier.Full(t)
 	t.Setenv("XDG_CONFIG_HOME", t.TempDir())
 	ctx := t.Context()
 	anonymous, _ := apitest.Cluster(t)

@@ -13,6 +13,7 @@ import (
 	"github.com/localsnap/localsnap/cluster/address"
 	"github.com/localsnap/localsnap/cmd/internal/login"
 	"github.com/localsnap/localsnap/cmd/role"
+	"github.com/localsnap/localsnap/integration/testkit/tier"
 	"github.com/localsnap/localsnap/internal/launch"
 )
 
@@ -45,6 +46,7 @@ var offlineCommands = []string{
 
 // After the loss of a cluster, its operator still has its address and a token, or a saved login.
 func TestCommandsThatNeedNoCluster(t *testing.T) {
+	tier.Full(t)
 	var requests atomic.Int64
 	lost := httptest.NewServer(http.HandlerFunc(func(http.ResponseWriter, *http.Request) {
 		requests.Add(1)

@@ -18,6 +18,7 @@ import (
 	"github.com/localsnap/localsnap/cmd/role"
 	"github.com/localsnap/localsnap/integration/testkit/polltest"
 	"github.com/localsnap/localsnap/integration/testkit/testneed"
+	"github.com/localsnap/localsnap/integration/testkit/tier"
 	"github.com/localsnap/localsnap/internal/launch"
 )
 
@@ -30,11 +31,18 @@ import (
 //	remember NAME PATTERN   sets $NAME to what the pattern matches in the output
 //	closed VOLUME           waits until the cluster knows that no client has VOLUME open
 //	scheduled VOLUME        waits for the first run of the schedule of VOLUME
-func TestScripts(t *testing.T) { runScripts(t, scriptsIn(t, "testdata")...) }
+func TestScripts(t *testing.T) {
+	scripts := scriptsIn(t, "testdata")
+	if tier.Quick() {
+		scripts = []string{"testdata/newcomer.txtar", "testdata/snapshot.txtar", "testdata/undo.txtar"}
+	}
+	runScripts(t, scripts...)
+}
 
 // TestScriptsAlone gives each script a cluster of its own. These scripts change or list the whole cluster: its
 // pools, events, schedules or standby volumes.
 func TestScriptsAlone(t *testing.T) {
+	tier.Full(t)
 	for _, script := range scriptsIn(t, "testdata/alone") {
 		t.Run(filepath.Base(script), func(t *testing.T) { runScripts(t, script) })
 	}

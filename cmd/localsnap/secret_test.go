@@ -11,10 +11,12 @@ import (
 	"github.com/google/go-cmp/cmp"
 
 	"github.com/localsnap/localsnap/cmd/role"
+	"github.com/localsnap/localsnap/integration/testkit/tier"
 )
 
 // The shell creates a redirected file with the caller's umask, which usually lets all accounts read it.
 func TestRedirectedSecretIsPrivate(t *testing.T) {
+	tier.Full(t)
 	t.Parallel()
 	socket, ca := "--socket="+filepath.Join(startDev(t).Dir, "server1", role.AdminSocket), filepath.Join(t.TempDir(), "ca")
 	localsnap(t, 0, "cert", "ca", "--out", ca)

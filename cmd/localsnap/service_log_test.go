@@ -15,6 +15,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/localsnap/localsnap/integration/testkit/polltest"
+	"github.com/localsnap/localsnap/integration/testkit/tier"
 )
 
 // commandVariable has the command line that TestServiceWithBlockedLog runs in a child process.
@@ -43,6 +44,7 @@ func startWithBlockedLog(t *testing.T, command string) (child *exec.Cmd, log *os
 }
 
 func TestServiceWithBlockedLog(t *testing.T) {
+	tier.Full(t)
 	if command := os.Getenv(commandVariable); command != "" {
 		os.Exit(execute(interruptible(), strings.Fields(command), os.Stdout, os.Stderr))
 	}

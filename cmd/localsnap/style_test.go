@@ -11,6 +11,8 @@ import (
 	"slices"
 	"strings"
 	"testing"
+
+	"github.com/localsnap/localsnap/integration/testkit/tier"
 )
 
 // The first clause of an if or switch may declare variables, or assign a value for the statement
@@ -77,6 +79,7 @@ func mentions(node ast.Node, target ast.Expr) bool {
 
 // An operator can search the logs for errors only if they all have the same key.
 func TestLogsUseOneKeyForErrors(t *testing.T) {
+	tier.Full(t)
 	t.Parallel()
 	otherKey := regexp.MustCompile(`\.(Debug|Info|Warn|Error)\(.*"(error|because|reason|cause)", (err|cause)\b`)
 	for _, pkg := range packageDirs(t) {

@@ -16,12 +16,14 @@ import (
 	"github.com/localsnap/localsnap/cluster/address"
 	"github.com/localsnap/localsnap/cmd/role"
 	"github.com/localsnap/localsnap/integration/testkit/polltest"
+	"github.com/localsnap/localsnap/integration/testkit/tier"
 	"github.com/localsnap/localsnap/internal/launch"
 )
 
 // A snapshot and a volume are deleted after the backup of the metadata, and another volume is rolled back. After the
 // restore, the commands refuse them until they are rescued, rolled back or deleted.
 func TestRescueCommand(t *testing.T) {
+	tier.Full(t)
 	t.Parallel()
 	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 	defer cancel()

@@ -11,6 +11,8 @@ import (
 	"strconv"
 	"strings"
 	"testing"
+
+	"github.com/localsnap/localsnap/integration/testkit/tier"
 )
 
 var (
@@ -30,6 +32,7 @@ var (
 
 // Messages format a count and its noun with english.Plural, so that none reads "1 volumes", and a size with bytesize.
 func TestCountsAndSizesInMessages(t *testing.T) {
+	tier.Full(t)
 	t.Parallel()
 	for _, pkg := range packageDirs(t) {
 		names, err := filepath.Glob(filepath.Join("../..", pkg, "*.go"))

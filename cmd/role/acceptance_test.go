@@ -21,12 +21,13 @@ import (
 	"github.com/localsnap/localsnap/chunkserver/wire"
 	"github.com/localsnap/localsnap/fsm"
 	"github.com/localsnap/localsnap/integration/mutants"
+	"github.com/localsnap/localsnap/integration/testkit/tier"
 )
 
 // The backup has a purge, a flatten, a schedule and an undo snapshot that are due. None of them proceeds before the
 // acceptance, however long that takes, and all proceed after it.
 func TestUnacceptedRestoreChangesNothing(t *testing.T) {
-	skipIfShort(t)
+	tier.Full(t)
 	virtual(t, func(t *testing.T) {
 		ctx, cancel := context.WithTimeout(t.Context(), 3*patience)
 		defer cancel()
@@ -197,7 +198,6 @@ func (v *views) compareHead(path string, want content) error {
 
 // Before the acceptance, a read-only disk works, and a writing disk waits. So does a disk that only a newer backup knows.
 func TestDisksBeforeTheAcceptance(t *testing.T) {
-	skipIfShort(t)
 	virtual(t, func(t *testing.T) {
 		v := startViews(t, 0)
 		reserve := func(path string, readOnly bool) string {
@@ -246,7 +246,7 @@ func (v *views) unfenced() int {
 // The older backup knows only drives that have outdated replicas or none. Its restore must not give those replicas the
 // latest epoch, or the restore of the newer backup would prefer them too.
 func TestUnacceptedRestorePromotesNoOutdatedReplica(t *testing.T) {
-	skipIfShort(t)
+	tier.Full(t)
 	virtual(t, func(t *testing.T) {
 		ctx, cancel := context.WithTimeout(t.Context(), patience)
 		defer cancel()

@@ -16,6 +16,7 @@ import (
 	"github.com/localsnap/localsnap/chunkserver/wire"
 	"github.com/localsnap/localsnap/cluster/address"
 	"github.com/localsnap/localsnap/fsm"
+	"github.com/localsnap/localsnap/integration/testkit/tier"
 )
 
 // blockedFleet is a cluster in which chunkserver 1 slowly resyncs 3, after 2 has failed. Until then, the
@@ -86,6 +87,7 @@ func (f *fleet) awaitWritable(a, b chunk.ChunkserverID) {
 // cluster continues from the chunkserver that failed before. The check of the stores at the end finds
 // data of the purged volume, if any is left.
 func TestContinueFromCurrentReplica(t *testing.T) {
+	tier.Full(t)
 	virtual(t, func(t *testing.T) {
 		f, ctx := startBlocked(t), t.Context()
 		f.cut.Store(true)
@@ -119,6 +121,7 @@ func TestContinueFromCurrentReplica(t *testing.T) {
 
 // The chunkserver that failed returns before the resync would end, which takes 16 s for each volume.
 func TestCurrentReplicaCatchesUp(t *testing.T) {
+	tier.Full(t)
 	virtual(t, func(t *testing.T) {
 		f := startBlocked(t)
 		ctx, cancel := context.WithTimeout(t.Context(), 5*time.Second)

@@ -7,12 +7,13 @@ import (
 	"github.com/google/uuid"
 
 	"github.com/localsnap/localsnap/api/client"
+	"github.com/localsnap/localsnap/integration/testkit/tier"
 )
 
 // A clone of a volume that is being written is one point in time, and I/O during its flatten leaks
 // no space.
 func TestCloneBesideWriter(t *testing.T) {
-	skipIfShort(t)
+	tier.Full(t)
 	t.Parallel()
 	const clones, places = 4, 24
 	v := startViews(t)

@@ -14,6 +14,7 @@ import (
 	"github.com/localsnap/localsnap/cluster"
 	"github.com/localsnap/localsnap/cluster/address"
 	"github.com/localsnap/localsnap/integration/testkit/polltest"
+	"github.com/localsnap/localsnap/integration/testkit/tier"
 	"github.com/localsnap/localsnap/internal/launch"
 )
 
@@ -117,7 +118,7 @@ func (e *ensemble) traffic() (end func()) {
 // A cluster grows from one server to five and shrinks to a different one. No request fails, and
 // clients that knew only the first server find the last.
 func TestClusterGrowsAndShrinks(t *testing.T) {
-	skipIfShort(t)
+	tier.Full(t)
 	t.Parallel()
 	e := startEnsemble(t, 5)
 	e.start(0)
@@ -149,7 +150,7 @@ func TestClusterGrowsAndShrinks(t *testing.T) {
 
 // All servers move to new addresses. Flags that name one of them suffice to find the rest.
 func TestClusterMoves(t *testing.T) {
-	skipIfShort(t)
+	tier.Full(t)
 	t.Parallel()
 	e := startEnsemble(t, 6)
 	e.start(0)
@@ -180,6 +181,7 @@ func TestClusterMoves(t *testing.T) {
 
 // A server that needs a restart performs it without a supervisor. Any other failure ends it.
 func TestServerRestartsItself(t *testing.T) {
+	tier.Full(t)
 	t.Parallel()
 	e, failures, starts := startEnsemble(t, 1), make(chan error), make(chan struct{}, 2)
 	s := &Server{

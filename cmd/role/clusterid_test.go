@@ -18,6 +18,7 @@ import (
 	"github.com/localsnap/localsnap/cluster/address"
 	"github.com/localsnap/localsnap/integration/testkit/memnet"
 	"github.com/localsnap/localsnap/integration/testkit/polltest"
+	"github.com/localsnap/localsnap/integration/testkit/tier"
 	"github.com/localsnap/localsnap/internal/launch"
 )
 
@@ -76,6 +77,7 @@ func TestGatewaySkipsForeignLeader(t *testing.T) {
 
 // A node without a server restarts, and the first address that it knows now leads another cluster.
 func TestNodeTakesClusterFromItsDrives(t *testing.T) {
+	tier.Full(t)
 	t.Parallel()
 	ctx, cancel := context.WithTimeout(t.Context(), patience)
 	defer cancel()

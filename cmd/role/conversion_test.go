@@ -11,10 +11,12 @@ import (
 	"testing"
 
 	"github.com/localsnap/localsnap/chunkserver/store"
+	"github.com/localsnap/localsnap/integration/testkit/tier"
 )
 
 // If one drive is too full for its conversion, a node starts no role and converts no other drive.
 func TestNodeChecksAllDrivesBeforeConversion(t *testing.T) {
+	tier.Full(t)
 	t.Parallel()
 	ctx, cancel := context.WithTimeout(t.Context(), patience)
 	defer cancel()

@@ -12,6 +12,7 @@ import (
 	"github.com/localsnap/localsnap/api/doctor"
 	"github.com/localsnap/localsnap/chunkserver/chunk"
 	"github.com/localsnap/localsnap/fsm"
+	"github.com/localsnap/localsnap/integration/testkit/tier"
 )
 
 // copyOf copies the directory of a stopped role, and returns a function that rolls it back.
@@ -58,7 +59,7 @@ func (v *views) findings() []doctor.Finding {
 // All chunkservers are restored from copies, and the leader changes. Nothing is served until the
 // operator runs the command that doctor names.
 func TestChunkserversRestoredFromCopies(t *testing.T) {
-	skipIfShort(t)
+	tier.Full(t)
 	virtual(t, func(t *testing.T) {
 		v := startViews(t)
 		v.create("/v", 1)
@@ -111,7 +112,7 @@ func TestChunkserversRestoredFromCopies(t *testing.T) {
 // The metadata servers are restored from copies. They would assign the same attachment and volume IDs
 // again, so they reject the chunkservers until the metadata is restored properly.
 func TestServersRestoredFromCopies(t *testing.T) {
-	skipIfShort(t)
+	tier.Full(t)
 	virtual(t, func(t *testing.T) {
 		v := startViews(t)
 		v.create("/v", 1)

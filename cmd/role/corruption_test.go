@@ -13,6 +13,7 @@ import (
 
 	"github.com/localsnap/localsnap/api/volumeio"
 	"github.com/localsnap/localsnap/integration/testkit/testseed"
+	"github.com/localsnap/localsnap/integration/testkit/tier"
 )
 
 // A bitFlipper flips one bit in each of the next large reads or writes, as a faulty balancer would.
@@ -50,6 +51,7 @@ func (c flippingConn) Write(p []byte) (int, error) {
 }
 
 func TestCorruptedRequestsAreRepeated(t *testing.T) {
+	tier.Full(t)
 	t.Parallel()
 	c := startDataCluster(t)
 	in, out := &bitFlipper{random: testseed.Rand(t, 0), left: 40}, &bitFlipper{random: testseed.Rand(t, 1), left: 20}

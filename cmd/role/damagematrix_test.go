@@ -28,6 +28,7 @@ import (
 	"github.com/localsnap/localsnap/integration/testkit/damagetest"
 	"github.com/localsnap/localsnap/integration/testkit/polltest"
 	"github.com/localsnap/localsnap/integration/testkit/testseed"
+	"github.com/localsnap/localsnap/integration/testkit/tier"
 )
 
 var (
@@ -82,7 +83,7 @@ func damageCells() (cells []damageCell) {
 // Every answer and all data must be right, also when the victim leads again. No other role may stop.
 // If the victim stops, doctor must name its file, and doctor's commands must make the cluster healthy.
 func TestDamageMatrix(t *testing.T) {
-	skipIfShort(t)
+	tier.Full(t)
 	parallelOnManyCores(t)
 	cells := damageCells()
 	rand.New(rand.NewPCG(*damageSeed, 0)).Shuffle(len(cells), func(i, j int) { cells[i], cells[j] = cells[j], cells[i] })

@@ -25,6 +25,7 @@ import (
 	"github.com/localsnap/localsnap/chunkserver/wire/identity"
 	"github.com/localsnap/localsnap/cluster/address"
 	"github.com/localsnap/localsnap/integration/testkit/memnet"
+	"github.com/localsnap/localsnap/integration/testkit/tier"
 )
 
 // A cuttable is the network of one server. It can drop all that the server sends to one address.
@@ -153,7 +154,7 @@ func (f *streamFleet) findings(t *testing.T, check string) (texts []string) {
 }
 
 func TestStreamsBypassACutLink(t *testing.T) {
-	skipIfShort(t)
+	tier.Full(t)
 	virtual(t, func(t *testing.T) {
 		f := startStreamFleet(t)
 		v := f.open(t)
@@ -196,7 +197,6 @@ func TestStreamsBypassACutLink(t *testing.T) {
 }
 
 func TestDownloadBypassesACutLink(t *testing.T) {
-	skipIfShort(t)
 	virtual(t, func(t *testing.T) {
 		f := startStreamFleet(t)
 		v := f.open(t)
@@ -221,7 +221,7 @@ func TestDownloadBypassesACutLink(t *testing.T) {
 
 // The disk's own timeout runs only while it is disconnected.
 func TestDiskIsRefusedWhileNoServerReachesItsDrive(t *testing.T) {
-	skipIfShort(t)
+	tier.Full(t)
 	virtual(t, func(t *testing.T) {
 		f := startStreamFleet(t)
 		succeed(t, f.ann.CreateFile(t.Context(), client.CreateFileRequest{User: "ann", File: "/other", Size: 1}))
@@ -270,7 +270,7 @@ func TestDiskIsRefusedWhileNoServerReachesItsDrive(t *testing.T) {
 }
 
 func TestSlowDownloadBlocksNoCommand(t *testing.T) {
-	skipIfShort(t)
+	tier.Full(t)
 	virtual(t, func(t *testing.T) {
 		f := startStreamFleet(t)
 		body := f.download(t, f.snapshot(t), "0-")
@@ -296,7 +296,7 @@ func TestSlowDownloadBlocksNoCommand(t *testing.T) {
 }
 
 func TestShortRangesKeepTheRateLimit(t *testing.T) {
-	skipIfShort(t)
+	tier.Full(t)
 	virtual(t, func(t *testing.T) {
 		f := startStreamFleet(t)
 		id := f.snapshot(t)
@@ -315,7 +315,7 @@ func TestShortRangesKeepTheRateLimit(t *testing.T) {
 }
 
 func TestRefusedStreamsAreReported(t *testing.T) {
-	skipIfShort(t)
+	tier.Full(t)
 	virtual(t, func(t *testing.T) {
 		f := startStreamFleet(t)
 		dialer := &tunnel.Dialer{HTTP: f.ann.HTTP, Servers: f.ann.URLs(), Token: f.ann.Token}

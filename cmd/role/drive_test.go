@@ -19,6 +19,7 @@ import (
 	"github.com/localsnap/localsnap/cmd/role/scrape"
 	"github.com/localsnap/localsnap/integration/testkit/polltest"
 	"github.com/localsnap/localsnap/integration/testkit/testneed"
+	"github.com/localsnap/localsnap/integration/testkit/tier"
 	"github.com/localsnap/localsnap/internal/launch"
 )
 
@@ -86,6 +87,7 @@ func (r *driveRig) expectReload() {
 
 func bindMount(t *testing.T, from, to string) error {
 	t.Helper()
+	tier.Full(t)
 	if err := os.MkdirAll(to, 0o700); err != nil {
 		return err
 	}
@@ -100,6 +102,7 @@ func bindMount(t *testing.T, from, to string) error {
 // A node that starts without its drive creates nothing below the mount point, not even after a reload, and
 // uses the drive once it is mounted.
 func TestNodeWaitsForItsDrive(t *testing.T) {
+	tier.Full(t)
 	r, device := newDriveRig(t, 1), t.TempDir()
 	dir := r.Chunkservers[0].Dir
 	r.restart(func() error { return bindMount(t, device, dir) })
@@ -121,6 +124,7 @@ func TestNodeWaitsForItsDrive(t *testing.T) {
 
 // A directory that has lost its store gets a new one only by a reload, and is then another drive.
 func TestNodeReplacesStoreOnReload(t *testing.T) {
+	tier.Full(t)
 	r := newDriveRig(t, 2)
 	dir := r.Chunkservers[0].Dir
 	r.restart(unchanged)
@@ -136,6 +140,7 @@ func TestNodeReplacesStoreOnReload(t *testing.T) {
 
 // Numbers follow the stores. A copy of a store does not displace the original.
 func TestNodeRecognizesMovedStores(t *testing.T) {
+	tier.Full(t)
 	r := newDriveRig(t, 2)
 	a, b := r.Chunkservers[0].Dir, r.Chunkservers[1].Dir
 	r.restart(unchanged)
@@ -148,6 +153,7 @@ func TestNodeRecognizesMovedStores(t *testing.T) {
 
 // A removal erases nothing, and overrides the drive's flag.
 func TestNodeForgetsDrive(t *testing.T) {
+	tier.Full(t)
 	r := newDriveRig(t, 2)
 	r.restart(unchanged)
 	d := r.expect("1 chunkserver0 serving", "2 chunkserver1 serving")[0]
@@ -168,6 +174,7 @@ func TestNodeForgetsDrive(t *testing.T) {
 // On a node of a version without records, an empty directory is new only if the leader knows no
 // chunkserver at its port.
 func TestNodeAsksLeaderAboutUnrecordedDrive(t *testing.T) {
+	tier.Full(t)
 	r := newDriveRig(t, 2)
 	leader := newNode(t, "m2", 0)
 	leader.Bootstrap = true
@@ -199,6 +206,7 @@ func (h hangingFS) Open(name string) (vfs.File, error) {
 // A hanging drive delays neither readiness, nor the other drives, nor the report, nor its own removal, nor
 // the node's exit.
 func TestNodeRunsWithHangingDrive(t *testing.T) {
+	tier.Full(t)
 	r := newDriveRig(t, 3)
 	resume := make(chan struct{})
 	defer close(resume)
@@ -224,6 +232,7 @@ func TestKeepFree(t *testing.T) {
 
 // A store does not offer the space that its record keeps free.
 func TestNodeKeepsSpaceFree(t *testing.T) {
+	tier.Full(t)
 	r := newDriveRig(t, 1)
 	r.restart(unchanged)
 	if !r.expect("1 chunkserver0 serving")[0].System {
@@ -245,6 +254,7 @@ func TestNodeKeepsSpaceFree(t *testing.T) {
 
 // A drive is added while the node runs, and returns after a restart. A flag that takes its port moves it.
 func TestNodeAddsDrive(t *testing.T) {
+	tier.Full(t)
 	r := newDriveRig(t, 2)
 	all, admin, dir := r.Chunkservers, drives.Client{HTTP: AdminClient(r.Dir)}, filepath.Join(t.TempDir(), "added")
 	r.Chunkservers = all[:1]
@@ -272,6 +282,7 @@ func TestNodeAddsDrive(t *testing.T) {
 }
 
 func TestRunningDriveSharesCacheWithNewOne(t *testing.T) {
+	tier.Full(t)
 	const total = 64 << 20
 	r := newDriveRig(t, 1)
 	r.NewChunkserver = func(drives int) *Chunkserver {

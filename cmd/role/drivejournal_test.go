@@ -16,6 +16,7 @@ import (
 	"github.com/localsnap/localsnap/cmd/internal/node/drives"
 	"github.com/localsnap/localsnap/cmd/internal/node/journaldev"
 	"github.com/localsnap/localsnap/integration/testkit/polltest"
+	"github.com/localsnap/localsnap/integration/testkit/tier"
 )
 
 // A journalRig is a node whose only drive has its journal on a device. A directory stands in for the mount.
@@ -94,6 +95,7 @@ func (r *journalRig) refusesLoss(why string) {
 
 // After a crash, a drive waits for its journal, also without the node's records. It creates nothing in its place.
 func TestDriveWaitsForItsJournal(t *testing.T) {
+	tier.Full(t)
 	r := newJournalRig(t)
 	r.expectJournal(inventory.Serving, inventory.JournalOK)
 	r.refusesLoss("is running")
@@ -111,6 +113,7 @@ func TestDriveWaitsForItsJournal(t *testing.T) {
 
 // A separate chunkserver does not start without the journal either, and says what to do.
 func TestChunkserverNeedsItsJournal(t *testing.T) {
+	tier.Full(t)
 	r := newJournalRig(t)
 	r.crash(r.unplug)
 	r.stop()
@@ -122,6 +125,7 @@ func TestChunkserverNeedsItsJournal(t *testing.T) {
 
 // A drive that has stopped cleanly starts without its journal device, and uses it again when it returns.
 func TestDriveStartsWithoutJournalDevice(t *testing.T) {
+	tier.Full(t)
 	r := newJournalRig(t)
 	r.restart(func() error { return errors.Join(r.unplug(), os.Remove(string(r.device))) }) // as on another machine
 	r.expectJournal(inventory.Serving, inventory.JournalUnused)
@@ -143,6 +147,7 @@ func TestDriveStartsWithoutJournalDevice(t *testing.T) {
 
 // A confirmed loss starts the drive, and leaves the journal as it is.
 func TestDriveLosesItsJournal(t *testing.T) {
+	tier.Full(t)
 	r := newJournalRig(t)
 	r.crash(r.unplug)
 	r.expectJournal(inventory.Missing, inventory.JournalMissing)
@@ -162,6 +167,7 @@ func TestDriveLosesItsJournal(t *testing.T) {
 
 // A drive that fails for another reason does not give up a journal that is intact.
 func TestIntactJournalIsNotLost(t *testing.T) {
+	tier.Full(t)
 	r := newJournalRig(t)
 	r.crash(func() error { return os.WriteFile(filepath.Join(r.Chunkservers[0].Dir, "duplicate"), nil, 0o600) })
 	r.expectJournal(inventory.Failed, inventory.JournalOK)
@@ -170,6 +176,7 @@ func TestIntactJournalIsNotLost(t *testing.T) {
 
 // The node erases a journal only if its store runs with another one, or was removed.
 func TestNodeErasesOnlyObsoleteJournals(t *testing.T) {
+	tier.Full(t)
 	r := newJournalRig(t)
 	erases := func(id string, device journaldev.Device, want bool) {
 		t.Helper()

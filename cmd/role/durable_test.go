@@ -13,11 +13,13 @@ import (
 	"github.com/localsnap/localsnap/chunkserver/wire/identity"
 	"github.com/localsnap/localsnap/cluster/address"
 	"github.com/localsnap/localsnap/integration/testkit/testneed"
+	"github.com/localsnap/localsnap/integration/testkit/tier"
 )
 
 // Every directory that is created and every file that is renamed must be followed by an fsync of
 // its parent. The test runs itself under strace to check that for certificates and a new server.
 func TestNewNamesAreSynced(t *testing.T) {
+	tier.Full(t)
 	t.Parallel()
 	const variable = "LOCALSNAP_TEST_TRACED_DIR"
 	if dir := os.Getenv(variable); dir != "" {

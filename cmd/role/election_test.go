@@ -9,6 +9,7 @@ import (
 
 	"github.com/localsnap/localsnap/api/client"
 	"github.com/localsnap/localsnap/fsm"
+	"github.com/localsnap/localsnap/integration/testkit/tier"
 )
 
 // awaitNote waits until the event with some text has occurred so many times, and checks that it is one closed note.
@@ -30,6 +31,7 @@ func (f *fleet) awaitNote(what string, count int) (note client.Event) {
 
 // Each change of the leader leaves a note. Repeated ones are merged.
 func TestChangesOfTheLeaderLeaveNotes(t *testing.T) {
+	tier.Full(t)
 	virtual(t, func(t *testing.T) {
 		f := startFleet(t, nil)
 		for count := 1; count <= 3; count++ {

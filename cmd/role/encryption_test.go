@@ -11,6 +11,7 @@ import (
 	"github.com/localsnap/localsnap/chunkserver/chunk"
 	"github.com/localsnap/localsnap/chunkserver/volume"
 	"github.com/localsnap/localsnap/chunkserver/wire"
+	"github.com/localsnap/localsnap/integration/testkit/tier"
 )
 
 // luksHeader stands for the first block that cryptsetup writes.
@@ -98,6 +99,7 @@ func TestEmptyEncryptedVolumeRefusesPlainWriters(t *testing.T) {
 }
 
 func TestPlainTextInAnEncryptedVolumeIsReported(t *testing.T) {
+	tier.Full(t)
 	virtual(t, func(t *testing.T) {
 		v := startViews(t, 0)
 		awaitReported := func(want ...string) {

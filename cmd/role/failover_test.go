@@ -15,12 +15,14 @@ import (
 	"github.com/localsnap/localsnap/chunkserver/volume"
 	"github.com/localsnap/localsnap/chunkserver/wire"
 	"github.com/localsnap/localsnap/fsm"
+	"github.com/localsnap/localsnap/integration/testkit/tier"
 )
 
 // Writes to all copysets continue while a chunkserver fails, then the metadata leader, then briefly
 // another chunkserver. No data is lost, and all replicas are complete once the first chunkserver is
 // back.
 func TestWritingGoesOnWithoutAChunkserver(t *testing.T) {
+	tier.Full(t)
 	virtual(t, func(t *testing.T) {
 		f := startFleet(t, nil)
 		w := f.startWriter()
@@ -52,6 +54,7 @@ func TestWritingGoesOnWithoutAChunkserver(t *testing.T) {
 // All chunkservers stop. One returns with an old copy of its directory, and the third, which was
 // already out, returns late. I/O resumes as soon as it does, and the old copy is rebuilt.
 func TestStaleDirectoryDoesNotBlockIO(t *testing.T) {
+	tier.Full(t)
 	virtual(t, func(t *testing.T) {
 		f := startFleet(t, nil)
 		w := f.startWriter()

@@ -11,6 +11,7 @@ import (
 	"github.com/hanwen/go-fuse/v2/fuse"
 
 	"github.com/localsnap/localsnap/integration/testkit/testneed"
+	"github.com/localsnap/localsnap/integration/testkit/tier"
 )
 
 // A faultyFS is a FUSE mount of a directory, in which the reads or the writes of some files fail with EIO.
@@ -22,6 +23,7 @@ type faultyFS struct {
 
 // mountFaultyFS must be called outside virtual time, because the server's goroutines wait in system calls.
 func mountFaultyFS(t *testing.T) *faultyFS {
+	tier.Full(t)
 	f := &faultyFS{mount: t.TempDir(), backing: t.TempDir()}
 	root, err := fs.NewLoopbackRoot(f.backing)
 	if err != nil {

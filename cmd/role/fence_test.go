@@ -15,6 +15,7 @@ import (
 	"github.com/localsnap/localsnap/chunkserver/volume"
 	"github.com/localsnap/localsnap/chunkserver/wire"
 	"github.com/localsnap/localsnap/integration/testkit/polltest"
+	"github.com/localsnap/localsnap/integration/testkit/tier"
 )
 
 // startWithVolume starts a cluster that has the volume /v, for a test that ends within
@@ -36,6 +37,7 @@ func startWithVolume(t *testing.T) (ctx context.Context, users *client.Client, c
 // A gateway is partitioned from the metadata servers but not from the chunkservers, and is replaced
 // by a new process. Its writes then have no effect.
 func TestReplacedGatewayIsFenced(t *testing.T) {
+	tier.Full(t)
 	t.Parallel()
 	ctx, users, controls := startWithVolume(t)
 	var cut atomic.Bool
@@ -81,6 +83,7 @@ func TestReplacedGatewayIsFenced(t *testing.T) {
 // A gateway that reads a snapshot is partitioned from the metadata servers. After the snapshot is
 // deleted and purged, the gateway does not return other data in its place.
 func TestNothingIsReadOfADeletedSnapshot(t *testing.T) {
+	tier.Full(t)
 	t.Parallel()
 	ctx, users, controls := startWithVolume(t)
 	write := func(with byte) {
@@ -134,6 +137,7 @@ func TestNothingIsReadOfADeletedSnapshot(t *testing.T) {
 
 // A client disconnects while its write is stuck. Another gateway can still attach the volume.
 func TestVolumeWithStuckWriteIsReleased(t *testing.T) {
+	tier.Full(t)
 	t.Parallel()
 	ctx, _, controls := startWithVolume(t)
 	var stuck atomic.Bool

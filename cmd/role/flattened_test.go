@@ -21,6 +21,7 @@ import (
 	"github.com/localsnap/localsnap/cmd/internal/backup/place"
 	"github.com/localsnap/localsnap/cmd/internal/backup/transfer"
 	"github.com/localsnap/localsnap/integration/testkit/polltest"
+	"github.com/localsnap/localsnap/integration/testkit/tier"
 )
 
 var flattenedClones = flag.Int("flattened-clones", 0, "let TestFlattenedClones use so many clones of an image of 1 GiB, and wait for the pool's next range")
@@ -55,7 +56,7 @@ type cloneFarm struct {
 // TestFlattenedClones takes a family of flattened clones through the jobs of an operator. No step may read, write or
 // occupy more than a small multiple of the distinct data.
 func TestFlattenedClones(t *testing.T) {
-	skipIfShort(t)
+	tier.Full(t)
 	t.Parallel()
 	f := startFarm(t)
 
@@ -368,7 +369,7 @@ func (f *cloneFarm) fillPool() {
 
 // A move copies the blocks that a flattened clone shares, and says so first.
 func TestMoveOfFlattenedCloneStatesItsSpace(t *testing.T) {
-	skipIfShort(t)
+	tier.Full(t)
 	virtual(t, func(t *testing.T) {
 		const clones = 20
 		m := startMoving(t, 1)

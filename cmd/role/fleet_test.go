@@ -311,12 +311,3 @@ func (f *fleet) check() {
 		}
 	}
 }
-
-// skipIfShort skips a long cluster scenario. Together they take minutes under the race detector,
-// so make chaos runs them there.
-func skipIfShort(t *testing.T) {
-	t.Helper()
-	if testing.Short() {
-		t.Skip("long cluster scenario")
-	}
-}

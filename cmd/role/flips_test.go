@@ -19,6 +19,7 @@ import (
 	"github.com/localsnap/localsnap/chunkserver/chunk"
 	"github.com/localsnap/localsnap/fsm"
 	"github.com/localsnap/localsnap/integration/testkit/testseed"
+	"github.com/localsnap/localsnap/integration/testkit/tier"
 )
 
 var (
@@ -102,6 +103,7 @@ func forEachFlip(t *testing.T, test func(*testing.T, *moving, flip)) {
 // The copy is corrupt in an older snapshot, and then again in a layer whose snapshot is deleted. The first
 // repair is killed after it has cleared the range.
 func TestMoveRepairsItsCopy(t *testing.T) {
+	tier.Full(t)
 	forEachFlip(t, func(t *testing.T, m *moving, how flip) {
 		at := m.places[0]
 		old := m.volumes["/v"].head[at]
@@ -121,6 +123,7 @@ func TestMoveRepairsItsCopy(t *testing.T) {
 
 // The copy becomes corrupt after the last check before the pause.
 func TestSwapRefusesACorruptCopy(t *testing.T) {
+	tier.Full(t)
 	movingTest(t, func(t *testing.T, m *moving) {
 		at, flipped := m.places[0], false
 		m.unreserve() // or the writer would return after the pause, and so prevent the swap
@@ -137,6 +140,7 @@ func TestSwapRefusesACorruptCopy(t *testing.T) {
 
 // No scrub has found the corruption, so the comparison does.
 func TestComparisonRepairsTheCopy(t *testing.T) {
+	tier.Full(t)
 	forEachFlip(t, func(t *testing.T, m *moving, how flip) {
 		m.runUntil("AdvanceMove", 2)
 		m.flipCopy(how, m.stamp, m.places[5], false)
@@ -147,6 +151,7 @@ func TestComparisonRepairsTheCopy(t *testing.T) {
 }
 
 func TestMoveNamesTheDamageOfItsSource(t *testing.T) {
+	tier.Full(t)
 	forEachFlip(t, func(t *testing.T, m *moving, how flip) {
 		at := m.places[3]
 		m.flipOn(how, m.volumes["/v"].head[at], false, 0, 1, 2)
@@ -167,7 +172,7 @@ func TestMoveNamesTheDamageOfItsSource(t *testing.T) {
 // combines bit flips with moves of /v, and with accepted losses in /p, which has clones. All volumes have
 // incremental backups, which must equal their snapshots.
 func TestFlipsInCluster(t *testing.T) {
-	skipIfShort(t)
+	tier.Full(t)
 	parallelOnManyCores(t)
 	first := *flipSeed
 	for seed := first; seed < first+uint64(*flipSeeds); seed++ {

@@ -22,6 +22,7 @@ import (
 	"github.com/localsnap/localsnap/cluster/address"
 	"github.com/localsnap/localsnap/fsm"
 	"github.com/localsnap/localsnap/integration/testkit/testseed"
+	"github.com/localsnap/localsnap/integration/testkit/tier"
 )
 
 var (
@@ -44,7 +45,7 @@ type powerFailure struct {
 
 // After at most the command that doctor names, the replicas are identical, and have every write since the recovery.
 func TestForgetfulDrives(t *testing.T) {
-	skipIfShort(t)
+	tier.Full(t)
 	parallelOnManyCores(t)
 	for seed := *forgetSeed; seed < *forgetSeed+*forgetSeeds; seed++ {
 		t.Run(fmt.Sprint(seed), func(t *testing.T) {
@@ -239,7 +240,7 @@ func (v *views) countDiffering() (n int) {
 // One replica lacks a write without any trace in its history. copyset verify finds that, doctor names the range, and the
 // cluster repairs it although its leader changes.
 func TestDifferingReplicaIsRepaired(t *testing.T) {
-	skipIfShort(t)
+	tier.Full(t)
 	virtual(t, func(t *testing.T) {
 		v := startViews(t, chunk.Size)
 		v.create("/v", 1)

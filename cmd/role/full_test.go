@@ -25,6 +25,7 @@ import (
 	"github.com/localsnap/localsnap/chunkserver/wire"
 	"github.com/localsnap/localsnap/cluster/address"
 	"github.com/localsnap/localsnap/integration/testkit/testseed"
+	"github.com/localsnap/localsnap/integration/testkit/tier"
 )
 
 var (
@@ -90,7 +91,7 @@ func (v *views) appendUntilFull(writer *volume.Volume, from, step uint64) (added
 
 // A log fills the pool and stops. A database keeps writing, and the log's owner gets out with a new attachment.
 func TestFullPoolStopsOneVolume(t *testing.T) {
-	skipIfShort(t)
+	tier.Full(t)
 	virtual(t, func(t *testing.T) {
 		v, _ := startSmall(t, 48, 48, 48)
 		v.places = []uint64{0, 4096, 100 * mib}
@@ -132,7 +133,7 @@ func TestFullPoolStopsOneVolume(t *testing.T) {
 
 // The replicas on a small drive leave while the others have space, and rejoin within its margin once those are in theirs.
 func TestDriveInItsMargin(t *testing.T) {
-	skipIfShort(t)
+	tier.Full(t)
 	virtual(t, func(t *testing.T) {
 		v, drives := startSmall(t, 48, 112, 112)
 		v.create("/log", 1)
@@ -150,7 +151,7 @@ func TestDriveInItsMargin(t *testing.T) {
 
 // In a pool that is full everywhere, a member that has restarted is resynced into its margin.
 func TestRestartInFullPool(t *testing.T) {
-	skipIfShort(t)
+	tier.Full(t)
 	virtual(t, func(t *testing.T) {
 		v, _ := startSmall(t, 144, 144, 144)
 		v.places = []uint64{0}
@@ -167,7 +168,7 @@ func TestRestartInFullPool(t *testing.T) {
 
 // In a full pool, a flattened clone overwrites its own blocks right after any flatten, although it gets no new space.
 func TestOverwriteAfterFlattenInFullPool(t *testing.T) {
-	skipIfShort(t)
+	tier.Full(t)
 	virtual(t, func(t *testing.T) {
 		const inherited, own = 0, mib // in one chunk
 
@@ -197,7 +198,7 @@ func TestOverwriteAfterFlattenInFullPool(t *testing.T) {
 
 // A disk's write that waits for space ends in the pool to which its volume moves.
 func TestMoveEndsTheWaitForSpace(t *testing.T) {
-	skipIfShort(t)
+	tier.Full(t)
 	virtual(t, func(t *testing.T) {
 		v, _ := startSmall(t, 32, 32, 32)
 		v.places = []uint64{0}
@@ -273,7 +274,7 @@ type fillStory struct {
 // acknowledged write. No overwrite of unshared blocks and no trim may fail. The test then asserts each row of the
 // manual's table about a full pool (fulltable_test.go).
 func TestFullDrives(t *testing.T) {
-	skipIfShort(t)
+	tier.Full(t)
 	parallelOnManyCores(t)
 	for seed := *fillSeed; seed < *fillSeed+*fillSeeds; seed++ {
 		t.Run(fmt.Sprint("seed ", seed), func(t *testing.T) {

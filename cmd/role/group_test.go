@@ -17,6 +17,7 @@ import (
 	"github.com/localsnap/localsnap/chunkserver/volume"
 	"github.com/localsnap/localsnap/chunkserver/wire"
 	"github.com/localsnap/localsnap/cluster/address"
+	"github.com/localsnap/localsnap/integration/testkit/tier"
 )
 
 // distant is a connection that takes a while, each way in.
@@ -32,7 +33,7 @@ func (d distant) Read(p []byte) (int, error) {
 // of which lags behind the leader. In a group snapshot the data is never ahead of the log, even if
 // a leader or gateway fails midway.
 func TestSnapshotsOfOneMoment(t *testing.T) {
-	skipIfShort(t)
+	tier.Full(t)
 	t.Parallel()
 	f := startFleet(t, nil)
 	ctx, cancel := context.WithTimeout(t.Context(), patience)

@@ -12,6 +12,7 @@ import (
 	"github.com/localsnap/localsnap/api/client"
 	"github.com/localsnap/localsnap/chunkserver/chunk"
 	"github.com/localsnap/localsnap/chunkserver/wire"
+	"github.com/localsnap/localsnap/integration/testkit/tier"
 )
 
 // busyPoints returns the points of the last hour that have writes and a latency.
@@ -27,6 +28,7 @@ func (f *fleet) busyPoints(r client.HistoryRequest) []client.HistoryPoint {
 // A server that was down during a load has its history when it leads later. So has a server whose file is corrupt, and
 // a cluster that has restarted.
 func TestHistorySurvives(t *testing.T) {
+	tier.Full(t)
 	virtual(t, func(t *testing.T) {
 		f := startFleet(t, nil)
 		f.await("a volume", func() bool {

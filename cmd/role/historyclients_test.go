@@ -13,6 +13,7 @@ import (
 	"github.com/localsnap/localsnap/chunkserver/chunk"
 	"github.com/localsnap/localsnap/chunkserver/store"
 	"github.com/localsnap/localsnap/cluster/address"
+	"github.com/localsnap/localsnap/integration/testkit/tier"
 	"github.com/localsnap/localsnap/internal/launch"
 )
 
@@ -40,7 +41,7 @@ type loadFigures struct{ writes, mean, longest float64 }
 
 // The history agrees with an NBD client's own measurements. With -v, the test prints both.
 func TestHistoryMatchesItsClients(t *testing.T) {
-	skipIfShort(t)
+	tier.Full(t)
 	virtual(t, func(t *testing.T) {
 		f := startMeasuredFleet(t)
 		gateway := f.serveNBDOnPipes()

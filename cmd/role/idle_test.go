@@ -12,6 +12,7 @@ import (
 	"github.com/localsnap/localsnap/api/client"
 	"github.com/localsnap/localsnap/chunkserver/wire"
 	"github.com/localsnap/localsnap/fsm"
+	"github.com/localsnap/localsnap/integration/testkit/tier"
 )
 
 const pageSize = 4096
@@ -59,6 +60,7 @@ func changedBytes(t *testing.T, dir string) func() int {
 // An idle cluster lets its drives rest, although a volume is attached and the leader checks the health.
 // Its clock still loses no time when the leader changes.
 func TestIdleMinute(t *testing.T) {
+	tier.Full(t)
 	virtual(t, func(t *testing.T) {
 		f := startFleet(t, nil)
 		f.await("a volume", func() bool {

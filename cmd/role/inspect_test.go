@@ -9,10 +9,12 @@ import (
 
 	"github.com/localsnap/localsnap/cluster"
 	"github.com/localsnap/localsnap/cluster/address"
+	"github.com/localsnap/localsnap/integration/testkit/tier"
 )
 
 // A node is ready even if its server keeps failing. AwaitNode tells the difference.
 func TestAwaitNode(t *testing.T) {
+	tier.Full(t)
 	t.Parallel()
 	ctx, cancel := context.WithTimeout(t.Context(), patience)
 	defer cancel()

@@ -13,11 +13,11 @@ import (
 	"github.com/localsnap/localsnap/chunkserver/chunk"
 	"github.com/localsnap/localsnap/chunkserver/store/journal"
 	"github.com/localsnap/localsnap/fsm"
+	"github.com/localsnap/localsnap/integration/testkit/tier"
 )
 
 // Only the primary has a write, whose data is corrupt after a restart. The older content stays readable.
 func TestCorruptUnacknowledgedWrite(t *testing.T) {
-	skipIfShort(t)
 	virtual(t, func(t *testing.T) {
 		v := startFleet(t, nil).views(t.Context(), 0, chunk.BlockSize)
 		v.create("/v", 1)
@@ -64,7 +64,6 @@ func (v *views) crashWithGap(i int, stamp uint64) {
 }
 
 func TestReplicaWithGapIsResynced(t *testing.T) {
-	skipIfShort(t)
 	virtual(t, func(t *testing.T) {
 		v := startFleet(t, nil).views(t.Context(), 0, chunk.BlockSize)
 		v.create("/v", 1)
@@ -79,7 +78,7 @@ func TestReplicaWithGapIsResynced(t *testing.T) {
 
 // The only replica must not serve zeros in place of the write that it has lost, until the operator agrees.
 func TestOnlyReplicaWithGap(t *testing.T) {
-	skipIfShort(t)
+	tier.Full(t)
 	virtual(t, func(t *testing.T) {
 		v := startFleet(t, nil).views(t.Context(), 0, chunk.BlockSize)
 		v.awaitWhole()

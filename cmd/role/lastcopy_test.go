@@ -11,6 +11,7 @@ import (
 	"github.com/localsnap/localsnap/api/client"
 	"github.com/localsnap/localsnap/chunkserver/chunk"
 	"github.com/localsnap/localsnap/fsm"
+	"github.com/localsnap/localsnap/integration/testkit/tier"
 )
 
 // corrupt restarts a chunkserver with a flipped bit in the block that has a stamp.
@@ -93,7 +94,7 @@ func (v *views) addChunkserver() {
 // A replica that is down outlasts its replacement, and then a drain. The drain ends by itself once the
 // operator has accepted its older block.
 func TestLastCopyIsKeptUntilAccepted(t *testing.T) {
-	skipIfShort(t)
+	tier.Full(t)
 	virtual(t, func(t *testing.T) {
 		v := startWithOlderBlock(t)
 		v.awaitUnreadable(false)
@@ -112,7 +113,7 @@ func TestLastCopyIsKeptUntilAccepted(t *testing.T) {
 }
 
 func TestDrainDiscardsLastCopyIfConfirmed(t *testing.T) {
-	skipIfShort(t)
+	tier.Full(t)
 	virtual(t, func(t *testing.T) {
 		v := startWithOlderBlock(t)
 		v.startChunkserver(2)
@@ -131,7 +132,7 @@ func TestDrainDiscardsLastCopyIfConfirmed(t *testing.T) {
 
 // The replica that remains has corruption that nothing has found yet.
 func TestLowerCountRepairsFirst(t *testing.T) {
-	skipIfShort(t)
+	tier.Full(t)
 	virtual(t, func(t *testing.T) {
 		v := startFleet(t, nil).views(t.Context(), 0, chunk.BlockSize, 2*chunk.BlockSize)
 		v.create("/v", 1)

@@ -9,7 +9,6 @@ import (
 
 // Setting or removing a rate limit soon affects clients that have the volume open.
 func TestLimitsReachWriters(t *testing.T) {
-	skipIfShort(t)
 	virtual(t, func(t *testing.T) {
 		v := startViews(t)
 		v.create("/limited", 1)

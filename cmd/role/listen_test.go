@@ -8,11 +8,13 @@ import (
 	"time"
 
 	"github.com/localsnap/localsnap/cluster/address"
+	"github.com/localsnap/localsnap/integration/testkit/tier"
 )
 
 // A child that another goroutine is starting keeps a closed listener open for a moment. A role that
 // starts again must not take that for another program.
 func TestListenWhileChildrenStart(t *testing.T) {
+	tier.Full(t)
 	at := address.Loopback(freePorts(t))
 	done := make(chan struct{})
 	t.Cleanup(func() { <-done })
@@ -41,6 +43,7 @@ func TestListenWhileChildrenStart(t *testing.T) {
 
 // A chunkserver that has waited for its predecessor's port also gets the local socket.
 func TestListenForPeersAfterPredecessor(t *testing.T) {
+	tier.Full(t)
 	at, log := address.Loopback(freePorts(t)), slog.New(slog.DiscardHandler)
 	predecessor, err := sockets{}.listenForPeers(at, false, nil, log)
 	if err != nil {

@@ -21,6 +21,7 @@ import (
 	"github.com/localsnap/localsnap/chunkserver/wire"
 	"github.com/localsnap/localsnap/cmd/role/scrape"
 	"github.com/localsnap/localsnap/integration/testkit/polltest"
+	"github.com/localsnap/localsnap/integration/testkit/tier"
 	"github.com/localsnap/localsnap/internal/sleep"
 )
 
@@ -44,7 +45,7 @@ func scrapeRoles(t *testing.T, d *Dev) (leader, chunkserver, gateway scrape.Metr
 
 // After a mixed workload, the roles export exactly the documented metrics, with correct values.
 func TestMetrics(t *testing.T) {
-	skipIfShort(t)
+	tier.Full(t)
 	t.Parallel()
 	for !metricsAreRight(t) {
 		t.Log("the leader has changed, and with it what is counted: once more")

@@ -13,6 +13,7 @@ import (
 	"github.com/localsnap/localsnap/chunkserver/store"
 	"github.com/localsnap/localsnap/chunkserver/wire"
 	"github.com/localsnap/localsnap/fsm"
+	"github.com/localsnap/localsnap/integration/testkit/tier"
 )
 
 func (v *views) awaitVerified() {
@@ -44,7 +45,7 @@ func (v *views) snapshotStatus(path, name string) client.SnapshotStatus {
 // The lost history rolls a volume back and writes to it. A rescue reads the newest writes, even after a purge and
 // after the rollback that repairs the volume.
 func TestRescueAfterALostRollback(t *testing.T) {
-	skipIfShort(t)
+	tier.Full(t)
 	virtual(t, func(t *testing.T) {
 		v := startViews(t, scattered(1)[:4]...)
 		v.create("/v", 1)
@@ -100,7 +101,6 @@ func TestRescueAfterALostRollback(t *testing.T) {
 
 // An accepted restore of an older backup purges the snapshots that only a newer backup lists. A restore of that one finds out.
 func TestRestoreOfTheWrongBackupFirst(t *testing.T) {
-	skipIfShort(t)
 	virtual(t, func(t *testing.T) {
 		v := startViews(t, scattered(1)[:4]...)
 		v.create("/v", 1)
@@ -129,7 +129,6 @@ func TestRestoreOfTheWrongBackupFirst(t *testing.T) {
 
 // The lost history extends one volume, and takes another out of the recycle bin. Neither loses its later writes.
 func TestRestoreKeepsExtendedAndUndeletedVolumes(t *testing.T) {
-	skipIfShort(t)
 	virtual(t, func(t *testing.T) {
 		const gib = 1 << 30
 		v := startViews(t, 0, gib+chunk.BlockSize)
@@ -163,6 +162,7 @@ func TestRestoreKeepsExtendedAndUndeletedVolumes(t *testing.T) {
 
 // A snapshot is deleted before a move copies the volume, so the target never has its data.
 func TestAdoptedMoveMarksDeletedSnapshots(t *testing.T) {
+	tier.Full(t)
 	movingTest(t, func(t *testing.T, m *moving) {
 		m.store(m.places...)
 		_, err := m.users.CreateSnapshot(m.ctx, client.CreateSnapshotRequest{User: "ann", File: "/v", Name: "gone"})
@@ -185,7 +185,7 @@ func TestAdoptedMoveMarksDeletedSnapshots(t *testing.T) {
 
 // The records of a copyset follow the live volumes and snapshots, however many are deleted. A restart keeps them.
 func TestLivenessRecordsStaySmall(t *testing.T) {
-	skipIfShort(t)
+	tier.Full(t)
 	virtual(t, func(t *testing.T) {
 		v := startViews(t, 0)
 		v.create("/v", 1)

@@ -9,12 +9,13 @@ import (
 	"github.com/localsnap/localsnap/api/client"
 	"github.com/localsnap/localsnap/chunkserver/chunk"
 	"github.com/localsnap/localsnap/fsm"
+	"github.com/localsnap/localsnap/integration/testkit/tier"
 )
 
 // Under continuous writes a fourth chunkserver joins and the second is drained and removed, with a
 // leader failover during each. All data ends up in three identical replicas.
 func TestChunkserversJoinAndLeave(t *testing.T) {
-	skipIfShort(t)
+	tier.Full(t)
 	virtual(t, func(t *testing.T) {
 		f := startFleet(t, nil)
 		w := f.startWriter()
@@ -60,7 +61,7 @@ func TestChunkserversJoinAndLeave(t *testing.T) {
 // A chunkserver stays down and its replicas are rebuilt elsewhere, under writes and a leader
 // failover. When it returns, it gets its share again.
 func TestAChunkserverThatStaysAwayIsReplaced(t *testing.T) {
-	skipIfShort(t)
+	tier.Full(t)
 	virtual(t, func(t *testing.T) {
 		f := startFleetWith(t, Server{ReplaceAfter: 3 * time.Second}, nil)
 		w := f.startWriter()
@@ -89,7 +90,7 @@ func TestAChunkserverThatStaysAwayIsReplaced(t *testing.T) {
 // A failed disk is replaced as the manual describes. The new chunkserver at the old address gets
 // the replicas, and the old one is removed.
 func TestADeadDiskIsReplaced(t *testing.T) {
-	skipIfShort(t)
+	tier.Full(t)
 	virtual(t, func(t *testing.T) {
 		f := startFleet(t, nil)
 		w := f.startWriter()
@@ -118,7 +119,7 @@ func TestADeadDiskIsReplaced(t *testing.T) {
 // Chunkservers on two more hosts join a single-host cluster, under writes and a leader failover.
 // Each host gets a replica of everything, so losing the first host does not block I/O.
 func TestCopiesAreKeptOnDifferentMachines(t *testing.T) {
-	skipIfShort(t)
+	tier.Full(t)
 	virtual(t, func(t *testing.T) {
 		f := startFleet(t, nil)
 		w := f.startWriter()
@@ -154,7 +155,7 @@ func TestCopiesAreKeptOnDifferentMachines(t *testing.T) {
 // Leaders change so often that none sees a chunkserver's full downtime. Its replicas are still
 // rebuilt, and the API reports when.
 func TestLeadersThatChangeOftenReplaceAChunkserver(t *testing.T) {
-	skipIfShort(t)
+	tier.Full(t)
 	virtual(t, func(t *testing.T) {
 		const after = 4 * time.Second
 		f := startFleetWith(t, Server{ReplaceAfter: after, Patience: time.Second}, nil)
@@ -198,7 +199,7 @@ func TestLeadersThatChangeOftenReplaceAChunkserver(t *testing.T) {
 // Two of three chunkservers fail in turn, so writes block. When the second stays down too, a new
 // chunkserver is rebuilt from the last replica and writes resume.
 func TestTheLastCopyIsCopied(t *testing.T) {
-	skipIfShort(t)
+	tier.Full(t)
 	virtual(t, func(t *testing.T) {
 		f := startFleetWith(t, Server{ReplaceAfter: 2 * time.Second}, nil)
 		w := f.startWriter()
@@ -220,7 +221,6 @@ func TestTheLastCopyIsCopied(t *testing.T) {
 // After many kinds of changes, verification finds all replicas identical, including those of a
 // chunkserver that was down.
 func TestCopiesAreIdentical(t *testing.T) {
-	skipIfShort(t)
 	virtual(t, func(t *testing.T) {
 		v := startViews(t)
 		v.create("/v", 1)

@@ -22,6 +22,7 @@ import (
 	"github.com/localsnap/localsnap/cluster/address"
 	"github.com/localsnap/localsnap/cmd/role/scrape"
 	"github.com/localsnap/localsnap/integration/testkit/polltest"
+	"github.com/localsnap/localsnap/integration/testkit/tier"
 	"github.com/localsnap/localsnap/internal/launch"
 )
 
@@ -52,6 +53,7 @@ func runNode(t *testing.T, n *Node) {
 // A disk that fails under load stops only its own chunkserver: the NBD connection survives. The
 // chunkserver returns when the disk works again, and the gateway then calls it directly again.
 func TestNodeSurvivesFailedDisk(t *testing.T) {
+	tier.Full(t)
 	t.Parallel()
 	ctx, cancel := context.WithTimeout(t.Context(), patience)
 	defer cancel()
@@ -103,6 +105,7 @@ func TestNodeSurvivesFailedDisk(t *testing.T) {
 // With a replica on its own node, a gateway reads without the network. It sees every write, also while
 // another node restarts and the copysets change their epochs.
 func TestNodeReadsLocally(t *testing.T) {
+	tier.Full(t)
 	t.Parallel()
 	ctx, cancel := context.WithTimeout(t.Context(), patience)
 	defer cancel()
@@ -177,6 +180,7 @@ func openExport(ctx context.Context, t *testing.T, n *Node) (remote *nbd.Remote)
 
 // An empty server directory creates a cluster only on request.
 func TestNodeDoesNotCreateASecondCluster(t *testing.T) {
+	tier.Full(t)
 	t.Parallel()
 	ctx, cancel := context.WithTimeout(t.Context(), patience)
 	defer cancel()
@@ -193,6 +197,7 @@ func TestNodeDoesNotCreateASecondCluster(t *testing.T) {
 }
 
 func TestNodeFailsOnBusyPort(t *testing.T) {
+	tier.Full(t)
 	t.Parallel()
 	ctx, cancel := context.WithTimeout(t.Context(), patience)
 	defer cancel()
@@ -209,6 +214,7 @@ func TestNodeFailsOnBusyPort(t *testing.T) {
 }
 
 func TestNodeStartsNoRoleWithStaleNBDHost(t *testing.T) {
+	tier.Full(t)
 	t.Parallel()
 	n := newNode(t, "m1", 1)
 	n.Bootstrap, n.Gateway.NBD.Host = true, "192.0.2.77" // reserved for documentation
@@ -272,6 +278,7 @@ func TestSupervisor(t *testing.T) {
 
 // The servers that a node has learned survive a restart, and follow its own.
 func TestNodeRemembersServers(t *testing.T) {
+	tier.Full(t)
 	t.Parallel()
 	id := issueFor(t, filepath.Join(t.TempDir(), "ca"), testDay, "server")
 	n := newNode(t, "m1", 0)

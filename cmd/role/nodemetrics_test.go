@@ -17,11 +17,13 @@ import (
 	"github.com/localsnap/localsnap/chunkserver/wire/identity"
 	"github.com/localsnap/localsnap/cmd/role/scrape"
 	"github.com/localsnap/localsnap/integration/testkit/polltest"
+	"github.com/localsnap/localsnap/integration/testkit/tier"
 )
 
 // A node starts although its metrics port is in use. Once that is free, it serves all its roles there,
 // to users with a certificate, and the server lists it as a target.
 func TestNodeServesMetrics(t *testing.T) {
+	tier.Full(t)
 	t.Parallel()
 	ca, n := filepath.Join(t.TempDir(), "ca"), newNode(t, "m1", 2)
 	api := n.Server.Members[0].At

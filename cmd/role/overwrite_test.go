@@ -9,6 +9,7 @@ import (
 	"github.com/localsnap/localsnap/chunkserver/wire"
 	"github.com/localsnap/localsnap/cluster/address"
 	"github.com/localsnap/localsnap/fsm"
+	"github.com/localsnap/localsnap/integration/testkit/tier"
 )
 
 // overwriteOwned writes the first ownedBytes of a volume with a new stamp, and calls step before each part.
@@ -34,7 +35,7 @@ func (v *views) newLayer(path string) {
 // Overwrites in a new layer survive the failure of the leader and of a primary, while they wait for purges. The resync
 // that follows ends although the purges continue.
 func TestOverwritesAmongFailuresInFullPool(t *testing.T) {
-	skipIfShort(t)
+	tier.Full(t)
 	virtual(t, func(t *testing.T) {
 		v, _ := startSmall(t, 144, 144, 144)
 		v.places = []uint64{0, mib, ownedBytes - chunk.PartSize}
@@ -72,7 +73,7 @@ func TestOverwritesAmongFailuresInFullPool(t *testing.T) {
 // The leader reports no views for a volume without a writer. A primary that has asked during that time must ask again
 // for the next attachment, although that continues with the same sequence number.
 func TestOverwritesAfterReattachInFullPool(t *testing.T) {
-	skipIfShort(t)
+	tier.Full(t)
 	virtual(t, func(t *testing.T) {
 		v, _ := startSmall(t, 48, 48, 48)
 		v.places = []uint64{0, mib, ownedBytes - chunk.PartSize}
@@ -96,7 +97,7 @@ func TestOverwritesAfterReattachInFullPool(t *testing.T) {
 
 // An overwrite that needs a purge waits through an outage that blocks the purge, if its volume has no portion left.
 func TestOverwritesWaitForABlockedPurge(t *testing.T) {
-	skipIfShort(t)
+	tier.Full(t)
 	virtual(t, func(t *testing.T) {
 		const outage = 25 * time.Second
 		v, _ := startSmall(t, 48, 48, 48)
@@ -134,7 +135,7 @@ func TestOverwritesWaitForABlockedPurge(t *testing.T) {
 // The leader purges nothing in the target of a move, whose head does not show the twins of earlier snapshots. After the
 // move, the volume overwrites its blocks in a full pool.
 func TestOverwritesAndMoves(t *testing.T) {
-	skipIfShort(t)
+	tier.Full(t)
 	virtual(t, func(t *testing.T) {
 		v, _ := startSmall(t, 48, 48, 48)
 		v.places = []uint64{0}

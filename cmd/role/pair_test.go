@@ -27,6 +27,7 @@ import (
 	"github.com/localsnap/localsnap/integration/mutants"
 	"github.com/localsnap/localsnap/integration/testkit/memnet"
 	"github.com/localsnap/localsnap/integration/testkit/testseed"
+	"github.com/localsnap/localsnap/integration/testkit/tier"
 )
 
 var (
@@ -109,6 +110,7 @@ func TestPairOnOneGateway(t *testing.T) {
 
 // A holder that cannot complete a write does not yield, however long that takes. Neither disk fails.
 func TestPairWaitsForCopysets(t *testing.T) {
+	tier.Full(t)
 	virtual(t, func(t *testing.T) {
 		f, ctx := startFleet(t, nil), t.Context()
 		disks, reserved := f.openPair([2]*gateway.Gateway{f.gateway("a", nil), f.gateway("b", nil)})
@@ -137,6 +139,7 @@ func TestPairWaitsForCopysets(t *testing.T) {
 
 // A second start of the source's guest, on another host, must wait even while the source has yielded.
 func TestYieldedDiskKeepsItsGateway(t *testing.T) {
+	tier.Full(t)
 	for _, end := range []string{"its connection closes", "its gateway dies"} {
 		t.Run(end, func(t *testing.T) {
 			virtual(t, func(t *testing.T) {

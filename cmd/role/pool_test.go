@@ -6,6 +6,7 @@ import (
 
 	"github.com/localsnap/localsnap/api/client"
 	"github.com/localsnap/localsnap/chunkserver/chunk"
+	"github.com/localsnap/localsnap/integration/testkit/tier"
 )
 
 // addDisk starts another chunkserver, and returns its index.
@@ -57,7 +58,7 @@ func inPlace(p client.Pool) bool { return p.Health == client.PoolHealthy && p.Mo
 // Everything works on a volume outside the first range, and its pool can break, change its class
 // and gain a replica, even with a leader failover half way.
 func TestSecondPool(t *testing.T) {
-	skipIfShort(t)
+	tier.Full(t)
 	virtual(t, func(t *testing.T) {
 		places := scattered(1)
 		v := startViews(t, places...)
@@ -107,7 +108,7 @@ func TestSecondPool(t *testing.T) {
 
 // The backup predates a pool. Its copysets keep their IDs and replicas until they are discarded.
 func TestRestoredBeforeAPool(t *testing.T) {
-	skipIfShort(t)
+	tier.Full(t)
 	virtual(t, func(t *testing.T) {
 		places := scattered(1)
 		v := startViews(t, places...)

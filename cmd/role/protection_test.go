@@ -21,12 +21,14 @@ import (
 	"github.com/localsnap/localsnap/fsm"
 	"github.com/localsnap/localsnap/integration/testkit/polltest"
 	"github.com/localsnap/localsnap/integration/testkit/testseed"
+	"github.com/localsnap/localsnap/integration/testkit/tier"
 )
 
 // The policy keeps yesterday's snapshot for exactly 24 more runs, so the owner must not be able to cause another.
 //
 // The test is not parallel, because it sends thousands of requests to a cluster that runs in real time.
 func TestStolenTokenCannotDestroyYesterday(t *testing.T) {
+	tier.Full(t)
 	c := &theft{dataCluster: startDataCluster(t), t: t, rand: testseed.Rand(t, 0), refused: make(map[string]bool)}
 	succeed(t, errors.Join(
 		c.ann.GroupFile(c.ctx, client.GroupFileRequest{User: "ann", File: "/v", Group: "g"}),

@@ -19,6 +19,7 @@ import (
 	"github.com/localsnap/localsnap/chunkserver/wire"
 	"github.com/localsnap/localsnap/fsm"
 	"github.com/localsnap/localsnap/integration/testkit/testseed"
+	"github.com/localsnap/localsnap/integration/testkit/tier"
 )
 
 const mib = 1 << 20
@@ -70,7 +71,7 @@ func (v *views) taken(what string, data int) {
 // A deletion succeeds immediately, without chunkservers. The API shows its progress, and exactly
 // the deleted space is freed.
 func TestSpaceComesBack(t *testing.T) {
-	skipIfShort(t)
+	tier.Full(t)
 	virtual(t, func(t *testing.T) {
 		v := startViews(t)
 		const n = 24
@@ -156,7 +157,6 @@ func TestSpaceComesBack(t *testing.T) {
 
 // Rotating snapshots under writes adds no files, and leaves only visible blocks and identical replicas.
 func TestRotationLeavesFewFiles(t *testing.T) {
-	skipIfShort(t)
 	virtual(t, func(t *testing.T) {
 		places := []uint64{0, 4096, 3 * 4096, 300 * 4096, chunk.Size - 4096}
 		v := startViews(t, places...)
@@ -232,7 +232,6 @@ func (f *fleet) stopAndCountBlocks(i int) (blocks int) {
 
 // A deleted volume is purged when it has been in the recycle bin long enough.
 func TestRetention(t *testing.T) {
-	skipIfShort(t)
 	virtual(t, func(t *testing.T) {
 		f := startFleet(t, func(s *fsm.Settings) { s.Retention = uint64(time.Second / time.Microsecond) })
 		ctx, cancel := context.WithTimeout(t.Context(), patience)
@@ -262,7 +261,7 @@ var (
 
 // Leaders fail during flattens and purges. Their successors complete the jobs and leave no garbage.
 func TestJobsOutliveLeaders(t *testing.T) {
-	skipIfShort(t)
+	tier.Full(t)
 	virtual(t, func(t *testing.T) {
 		seed := *deposeSeed
 		t.Logf("repeat with -depose-seed %d", seed)

@@ -14,6 +14,7 @@ import (
 	"github.com/localsnap/localsnap/api/client"
 	"github.com/localsnap/localsnap/chunkserver/chunk"
 	"github.com/localsnap/localsnap/integration/testkit/testseed"
+	"github.com/localsnap/localsnap/integration/testkit/tier"
 )
 
 var (
@@ -25,9 +26,10 @@ var (
 // Under random operations and restarts of servers and chunkservers, every view matches the model.
 // Deleting everything frees all space.
 func TestRandomStories(t *testing.T) {
+	tier.Full(t)
 	t.Parallel()
 	seed := *storySeed
-	if testing.Short() {
+	if tier.Short() {
 		*storySteps = min(*storySteps, 20)
 	}
 	for i := range uint64(*stories) {

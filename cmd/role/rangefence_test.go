@@ -8,6 +8,7 @@ import (
 	"github.com/localsnap/localsnap/api/client"
 	"github.com/localsnap/localsnap/chunkserver/chunk"
 	"github.com/localsnap/localsnap/chunkserver/store"
+	"github.com/localsnap/localsnap/integration/testkit/tier"
 )
 
 // createJobs creates the volumes /job0 and so on. Each is a clone, so all have tokens in the same copysets.
@@ -58,7 +59,7 @@ func (v *views) expectTokens(chunkserver, want int) {
 // The leader dies before it fences the ranges, and one chunkserver misses them. A restore then brings the purged
 // volumes back inside a range. They are marked, and their neighbor works, also when they are purged again.
 func TestRangeFencesAndRestoreBeforePurge(t *testing.T) {
-	skipIfShort(t)
+	tier.Full(t)
 	virtual(t, func(t *testing.T) {
 		v := startViews(t, scattered(1)[:4]...)
 		v.create("/v", 1)
@@ -96,6 +97,7 @@ func TestRangeFencesAndRestoreBeforePurge(t *testing.T) {
 // A range covers the old ID of a moved volume, but the tombstone stays. The restored metadata lacks the new ID,
 // which must keep its token.
 func TestRangeFencesAndRestoreBeforeMove(t *testing.T) {
+	tier.Full(t)
 	movingTest(t, func(t *testing.T, m *moving) {
 		m.store(m.places...)
 		m.createJobs(2)

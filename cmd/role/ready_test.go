@@ -12,6 +12,7 @@ import (
 	"github.com/localsnap/localsnap/cluster/address"
 	"github.com/localsnap/localsnap/fsm"
 	"github.com/localsnap/localsnap/integration/testkit/polltest"
+	"github.com/localsnap/localsnap/integration/testkit/tier"
 	"github.com/localsnap/localsnap/internal/launch"
 )
 
@@ -26,6 +27,7 @@ func wantCurrentFormat(t *testing.T, s *Server) {
 }
 
 func TestDevIsReadyWithCurrentFormat(t *testing.T) {
+	tier.Full(t)
 	t.Parallel()
 	d := new(Dev)
 	d.start(t)
@@ -37,6 +39,7 @@ func TestDevIsReadyWithCurrentFormat(t *testing.T) {
 // Servers are started one after the other, as with systemctl start. None waits for a later one,
 // but the cluster is not ready until the last one is up.
 func TestNewClusterReadiness(t *testing.T) {
+	tier.Full(t)
 	t.Parallel()
 	e := startEnsemble(t, 3)
 	var members []address.Member

@@ -14,12 +14,13 @@ import (
 	"github.com/localsnap/localsnap/chunkserver/wire"
 	"github.com/localsnap/localsnap/integration/testkit/polltest"
 	"github.com/localsnap/localsnap/integration/testkit/testneed"
+	"github.com/localsnap/localsnap/integration/testkit/tier"
 )
 
 // The gateway of a QEMU disk loses the volume. QEMU resumes without an error if there was no other
 // writer, and otherwise does not overwrite that writer's data.
 func TestQEMUComesBack(t *testing.T) {
-	skipIfShort(t)
+	tier.Full(t)
 	testneed.Programs(t, "qemu-io")
 	t.Parallel()
 	ctx, cancel := context.WithTimeout(t.Context(), patience)

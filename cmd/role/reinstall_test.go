@@ -13,6 +13,7 @@ import (
 	"github.com/localsnap/localsnap/chunkserver/nbd"
 	"github.com/localsnap/localsnap/cluster/address"
 	"github.com/localsnap/localsnap/integration/testkit/polltest"
+	"github.com/localsnap/localsnap/integration/testkit/tier"
 	"github.com/localsnap/localsnap/internal/launch"
 )
 
@@ -75,7 +76,7 @@ func (c *chart) increment(export string, from byte) {
 }
 
 func TestReinstallation(t *testing.T) {
-	skipIfShort(t)
+	tier.Full(t)
 	t.Parallel()
 	c := newChart(t)
 	stopStorage, stopGateway := c.startStorage(), c.startGateway()

@@ -17,6 +17,7 @@ import (
 	"github.com/localsnap/localsnap/chunkserver/volume"
 	"github.com/localsnap/localsnap/chunkserver/wire"
 	"github.com/localsnap/localsnap/integration/testkit/testseed"
+	"github.com/localsnap/localsnap/integration/testkit/tier"
 )
 
 var (
@@ -28,7 +29,7 @@ var (
 // then restored in a random order, and only the last restore is accepted. After each restore, each object of its backup
 // has its true content or is marked. Only a changed object is marked, and a backup always gets the same marks.
 func TestRestoreModel(t *testing.T) {
-	skipIfShort(t)
+	tier.Full(t)
 	for seed := *restoreSeed; seed < *restoreSeed+*restoreSeeds; seed++ {
 		t.Run(fmt.Sprint(seed), func(t *testing.T) {
 			virtual(t, func(t *testing.T) {

@@ -23,13 +23,13 @@ import (
 	"github.com/localsnap/localsnap/cluster"
 	"github.com/localsnap/localsnap/cluster/address"
 	"github.com/localsnap/localsnap/fsm"
+	"github.com/localsnap/localsnap/integration/testkit/tier"
 )
 
 // All metadata servers are lost, and the restored backup predates writes, snapshots, clones,
 // volumes, attachments and the configurations of all copysets. Old writes survive, new writes are
 // readable, and no ID is reused.
 func TestRestoredBackup(t *testing.T) {
-	skipIfShort(t)
 	virtual(t, func(t *testing.T) {
 		places := scattered(1)
 		v := startViews(t, places...)
@@ -89,7 +89,7 @@ func TestRestoredBackup(t *testing.T) {
 // The same backup is restored repeatedly, with clocks that are ahead, behind and correct. Each
 // time, new writes go on top of all earlier ones, and no ID is reused.
 func TestRestoredAgain(t *testing.T) {
-	skipIfShort(t)
+	tier.Full(t)
 	virtual(t, func(t *testing.T) {
 		places := scattered(1)
 		v := startViews(t, places...)
@@ -116,7 +116,7 @@ func TestRestoredAgain(t *testing.T) {
 // A chunkserver is lost with the metadata servers. It may have had the newest replicas, so I/O
 // waits until the operator declares it lost.
 func TestRestoredWithoutAChunkserver(t *testing.T) {
-	skipIfShort(t)
+	tier.Full(t)
 	virtual(t, func(t *testing.T) {
 		places := scattered(1)
 		v := startViews(t, places...)
@@ -164,7 +164,7 @@ func TestRestoredWithoutAChunkserver(t *testing.T) {
 // If the operator chooses so, I/O resumes from one chunkserver's replicas, and the others are
 // rebuilt.
 func TestRestoredFromOneChunkserver(t *testing.T) {
-	skipIfShort(t)
+	tier.Full(t)
 	virtual(t, func(t *testing.T) {
 		places := scattered(1)
 		v := startViews(t, places...)
@@ -193,7 +193,6 @@ func TestRestoredFromOneChunkserver(t *testing.T) {
 
 // Empty chunkservers do not count toward those that may have the newest replicas.
 func TestRestoredAmongNewcomers(t *testing.T) {
-	skipIfShort(t)
 	virtual(t, func(t *testing.T) {
 		places := scattered(1)
 		v := startViews(t, places...)
@@ -225,7 +224,7 @@ func TestRestoredAmongNewcomers(t *testing.T) {
 
 // A chunkserver from another cluster is visibly rejected, and is not listed as a chunkserver.
 func TestForeignChunkserver(t *testing.T) {
-	skipIfShort(t)
+	tier.Full(t)
 	t.Parallel()
 	f := startFleet(t, nil)
 	dir := t.TempDir()

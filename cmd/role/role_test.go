@@ -23,6 +23,7 @@ import (
 	"github.com/localsnap/localsnap/chunkserver/wire/identity"
 	"github.com/localsnap/localsnap/cluster/address"
 	"github.com/localsnap/localsnap/fsm"
+	"github.com/localsnap/localsnap/integration/testkit/tier"
 	"github.com/localsnap/localsnap/internal/local"
 )
 
@@ -32,6 +33,7 @@ func TestMain(m *testing.M) {
 }
 
 func TestListenBusy(t *testing.T) {
+	tier.Full(t)
 	t.Parallel()
 	l, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
@@ -48,6 +50,7 @@ func TestListenBusy(t *testing.T) {
 // A local peer reaches a chunkserver through its Unix socket, and through TCP if that cannot be
 // opened.
 func TestListenForPeers(t *testing.T) {
+	tier.Full(t)
 	t.Parallel()
 	at := address.Loopback(freePorts(t))
 	taken, err := local.Listen(at.String())
@@ -97,6 +100,7 @@ func TestClaim(t *testing.T) {
 
 // Other users can read nothing in a data directory, even if they can enter it.
 func TestDirectoriesArePrivate(t *testing.T) {
+	tier.Full(t)
 	t.Parallel()
 	dir := t.TempDir()
 	left := filepath.Join(dir, "snapshots") // as earlier versions made it
@@ -166,6 +170,7 @@ func TestGatewayID(t *testing.T) {
 // A cluster whose start is interrupted, or fails half way, leaves nothing
 // behind: another one can start in its place.
 func TestDevLeavesNothing(t *testing.T) {
+	tier.Full(t)
 	dir, port := t.TempDir(), freePorts(t)
 	cluster := func() *Dev {
 		return &Dev{Dir: dir, APIPort: port, NBDPort: port + chunkserverOffset + devChunkservers, Store: fleetStore}
@@ -208,6 +213,7 @@ func TestDevLeavesNothing(t *testing.T) {
 // A server is removed, and the process exits before that server learns of it. After a restart the
 // cluster is ready with the other two, and reports only their addresses.
 func TestDevWithoutAServer(t *testing.T) {
+	tier.Full(t)
 	t.Parallel()
 	dir, port := t.TempDir(), freePorts(t)
 	for round, when := range []func(context.Context, *Dev){

@@ -23,7 +23,6 @@ func scattered(gib uint64) []uint64 {
 // A snapshot, a clone and a rollback touch no chunk: they are done while no
 // chunkserver runs. BenchmarkGrowth measures that their time does not grow with the volume.
 func TestNothingIsTouched(t *testing.T) {
-	skipIfShort(t)
 	virtual(t, func(t *testing.T) {
 		sizes := []uint64{1, 1024}
 		v := startViews(t, append(scattered(1), scattered(1024)...)...)
@@ -57,7 +56,6 @@ func TestNothingIsTouched(t *testing.T) {
 // A volume is rolled back to older and newer snapshots, with clones created and flattened in
 // between. Every view must keep its contents.
 func TestRollbacks(t *testing.T) {
-	skipIfShort(t)
 	virtual(t, func(t *testing.T) {
 		const gib = 1024
 		places := scattered(gib)

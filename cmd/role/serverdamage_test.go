@@ -14,10 +14,12 @@ import (
 	"github.com/localsnap/localsnap/chunkserver/chunk"
 	"github.com/localsnap/localsnap/cluster"
 	"github.com/localsnap/localsnap/integration/testkit/polltest"
+	"github.com/localsnap/localsnap/integration/testkit/tier"
 )
 
 // A server whose state is damaged again after each rebuild gives up, and leaves the reason for doctor.
 func TestServerDoesNotRestartForever(t *testing.T) {
+	tier.Full(t)
 	t.Parallel()
 	ctx, cancel := context.WithTimeout(t.Context(), patience)
 	defer cancel()
@@ -38,6 +40,7 @@ func TestServerDoesNotRestartForever(t *testing.T) {
 
 // While its server is damaged, a node serves I/O and reports the damage. The report ends with the fault.
 func TestNodeSurvivesDamagedServer(t *testing.T) {
+	tier.Full(t)
 	t.Parallel()
 	ctx, cancel := context.WithTimeout(t.Context(), patience)
 	defer cancel()

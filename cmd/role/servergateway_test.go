@@ -26,6 +26,7 @@ import (
 	"github.com/localsnap/localsnap/chunkserver/wire/identity"
 	"github.com/localsnap/localsnap/cluster/address"
 	"github.com/localsnap/localsnap/integration/testkit/testneed"
+	"github.com/localsnap/localsnap/integration/testkit/tier"
 	"github.com/localsnap/localsnap/internal/launch"
 )
 
@@ -133,6 +134,7 @@ func (c *dataCluster) download(t *testing.T, as *client.Client) (status int, bod
 }
 
 func TestServerGateway(t *testing.T) {
+	tier.Full(t)
 	t.Parallel()
 	c := startDataCluster(t)
 	t.Run("exports", c.testExports)

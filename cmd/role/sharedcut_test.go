@@ -12,12 +12,13 @@ import (
 	"github.com/localsnap/localsnap/chunkserver/chunk"
 	"github.com/localsnap/localsnap/chunkserver/wire"
 	"github.com/localsnap/localsnap/integration/testkit/polltest"
+	"github.com/localsnap/localsnap/integration/testkit/tier"
 )
 
 // Concurrent snapshots share the writer's cuts. Each must have the write that preceded its request, and not the one
 // that followed its reply, also while the others are purged.
 func TestConcurrentSnapshotsOfOneWriter(t *testing.T) {
-	skipIfShort(t)
+	tier.Full(t)
 	t.Parallel()
 	f := startFleet(t, nil)
 	ctx, cancel := context.WithTimeout(t.Context(), patience)

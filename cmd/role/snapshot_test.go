@@ -20,6 +20,7 @@ import (
 	"github.com/localsnap/localsnap/chunkserver/volume"
 	"github.com/localsnap/localsnap/chunkserver/wire"
 	"github.com/localsnap/localsnap/cluster/address"
+	"github.com/localsnap/localsnap/integration/testkit/tier"
 	"github.com/localsnap/localsnap/internal/launch"
 )
 
@@ -75,7 +76,7 @@ func (l slowLink) Write(p []byte) (int, error) {
 // A snapshot of a volume that is being written is one point in time and excludes writes sent after
 // its acknowledgment. Neither delayed writes nor a leader failover change it.
 func TestSnapshotIsOnePointInTime(t *testing.T) {
-	skipIfShort(t)
+	tier.Full(t)
 	t.Parallel()
 	f := startFleet(t, nil)
 	ctx, cancel := context.WithTimeout(t.Context(), patience)

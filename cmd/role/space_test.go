@@ -12,6 +12,7 @@ import (
 	"github.com/localsnap/localsnap/api/client"
 	"github.com/localsnap/localsnap/api/overview"
 	"github.com/localsnap/localsnap/fsm"
+	"github.com/localsnap/localsnap/integration/testkit/tier"
 )
 
 // told waits until the API reports the expected space of a volume, in MiB: the head's, and each
@@ -45,6 +46,7 @@ func (v *views) told(what, path string, used, shared uint64, now string, snapsho
 
 // One request shows the space of a write, and one look shows its rate and latency.
 func TestReportsNeedNoSecondRequest(t *testing.T) {
+	tier.Full(t)
 	virtual(t, func(t *testing.T) {
 		v := startViews(t)
 		v.create("/v", 1)
@@ -71,7 +73,7 @@ func TestReportsNeedNoSecondRequest(t *testing.T) {
 
 // Reported space matches the disks, and a deletion frees what was predicted.
 func TestSpace(t *testing.T) {
-	skipIfShort(t)
+	tier.Full(t)
 	virtual(t, func(t *testing.T) {
 		v := startViews(t)
 		v.create("/v", 1)

@@ -17,6 +17,7 @@ import (
 	"github.com/localsnap/localsnap/cmd/internal/node/drives"
 	"github.com/localsnap/localsnap/integration/testkit/polltest"
 	"github.com/localsnap/localsnap/integration/testkit/testneed"
+	"github.com/localsnap/localsnap/integration/testkit/tier"
 )
 
 // A systemRig is a node whose own directory and gateway are on a small system disk. Its drive is not.
@@ -26,6 +27,7 @@ type systemRig struct {
 }
 
 func newSystemRig(t *testing.T) systemRig {
+	tier.Full(t)
 	r := systemRig{newDriveRig(t, 1), t.TempDir()}
 	err := unix.Mount("tmpfs", r.disk, "tmpfs", 0, "size=1m,nr_inodes=64")
 	if errors.Is(err, unix.EPERM) {
@@ -65,6 +67,7 @@ func (r systemRig) gatewayServes() bool {
 
 // After a reboot, the drive and the gateway start whatever has happened to the system disk.
 func TestNodeStartsWithBadSystemDisk(t *testing.T) {
+	tier.Full(t)
 	t.Parallel()
 	for name, fault := range map[string]func(systemRig) error{
 		"full":      func(r systemRig) error { return r.fill(1 << 20) },
@@ -105,6 +108,7 @@ func TestNodeStartsWithBadSystemDisk(t *testing.T) {
 
 // A gateway that cannot create its socket waits for the disk, and the drive does not wait for the gateway.
 func TestGatewayWaitsForSystemDisk(t *testing.T) {
+	tier.Full(t)
 	r := newSystemRig(t)
 	r.restart(func() error {
 		r.Gateway.Socket = ""
@@ -119,6 +123,7 @@ func TestGatewayWaitsForSystemDisk(t *testing.T) {
 
 // Unreadable records stop only the drives. Neither the node nor the leader takes them for none.
 func TestDrivesWaitForTheirRecords(t *testing.T) {
+	tier.Full(t)
 	t.Parallel()
 	ctx, cancel := context.WithTimeout(t.Context(), patience)
 	defer cancel()

@@ -27,6 +27,7 @@ import (
 	"github.com/localsnap/localsnap/cluster/address"
 	"github.com/localsnap/localsnap/cmd/role/scrape"
 	"github.com/localsnap/localsnap/integration/testkit/polltest"
+	"github.com/localsnap/localsnap/integration/testkit/tier"
 )
 
 const testDay = 24 * time.Hour
@@ -78,6 +79,7 @@ func knock(t *testing.T, id *identity.Identity, at address.HostPort, patience ti
 // A cluster with TLS on every connection works normally, and rejects peers without a suitable
 // certificate.
 func TestSecuredCluster(t *testing.T) {
+	tier.Full(t)
 	t.Parallel()
 	ca := filepath.Join(t.TempDir(), "ca")
 	d := &Dev{Identity: issueFor(t, ca, testDay, identity.Server, identity.Chunkserver, identity.Gateway)}

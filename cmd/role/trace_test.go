@@ -13,6 +13,7 @@ import (
 	"github.com/localsnap/localsnap/api/client"
 	"github.com/localsnap/localsnap/chunkserver/trace"
 	"github.com/localsnap/localsnap/chunkserver/wire"
+	"github.com/localsnap/localsnap/integration/testkit/tier"
 )
 
 // logbook records log output.
@@ -37,6 +38,7 @@ func (l *logbook) lines(pattern string) []string {
 // Every role logs its work for a request with the request's ID, even if the request was sent to a
 // follower.
 func TestRequestIsTraced(t *testing.T) {
+	tier.Full(t)
 	t.Parallel()
 	log := new(logbook)
 	d := &Dev{Log: slog.New(trace.Log(slog.NewTextHandler(log, &slog.HandlerOptions{Level: slog.LevelDebug})))}

@@ -18,10 +18,12 @@ import (
 	"github.com/localsnap/localsnap/cluster/address"
 	"github.com/localsnap/localsnap/fsm"
 	"github.com/localsnap/localsnap/integration/testkit/polltest"
+	"github.com/localsnap/localsnap/integration/testkit/tier"
 	"github.com/localsnap/localsnap/internal/launch"
 )
 
 func TestDisablingAUserEndsItsConnections(t *testing.T) {
+	tier.Full(t)
 	t.Parallel()
 	c := startDataCluster(t)
 	ctx, ann := c.ctx, client.UserRequest{For: "ann"}
@@ -97,6 +99,7 @@ func TestDisablingAUserEndsItsConnections(t *testing.T) {
 }
 
 func TestRevokedCertificateLosesItsNBDConnection(t *testing.T) {
+	tier.Full(t)
 	t.Parallel()
 	c := startDataCluster(t)
 	dir := t.TempDir()
@@ -126,6 +129,7 @@ func TestRevokedCertificateLosesItsNBDConnection(t *testing.T) {
 }
 
 func TestDeletingAUserFencesItsDisksAndFreesItsName(t *testing.T) {
+	tier.Full(t)
 	t.Parallel()
 	c := startDataCluster(t)
 	ctx := c.ctx

@@ -19,6 +19,7 @@ import (
 	"github.com/localsnap/localsnap/fsm"
 	"github.com/localsnap/localsnap/integration/mutants"
 	"github.com/localsnap/localsnap/integration/testkit/testseed"
+	"github.com/localsnap/localsnap/integration/testkit/tier"
 )
 
 var (
@@ -36,7 +37,7 @@ var movePoints = []string{
 // resized and backed up. Each move suffers one kind of fault, at a point that the seed selects. Afterward
 // every view equals the model, and no space has leaked.
 func TestMoveModel(t *testing.T) {
-	skipIfShort(t)
+	tier.Full(t)
 	parallelOnManyCores(t)
 	first := *moveSeed
 	for seed := first; seed < first+uint64(*moveSeeds); seed++ {

@@ -28,6 +28,7 @@ import (
 	"github.com/localsnap/localsnap/cluster/address"
 	"github.com/localsnap/localsnap/cmd/internal/mover"
 	"github.com/localsnap/localsnap/fsm"
+	"github.com/localsnap/localsnap/integration/testkit/tier"
 )
 
 var moveSnapshots = flag.Int("move-snapshots", 32, "snapshots in TestMoveManySnapshots")
@@ -83,7 +84,6 @@ func startMoving(t *testing.T, gib uint64, places ...uint64) *moving {
 
 // movingTest runs a test with the pool "fast", and with data in /v, which has an open disk.
 func movingTest(t *testing.T, test func(*testing.T, *moving)) {
-	skipIfShort(t)
 	virtual(t, func(t *testing.T) {
 		m := startMoving(t, 1, scattered(1)...)
 		m.createPool("fast", "", 1)
@@ -259,6 +259,7 @@ func (h hookedDevice) Zero(ctx context.Context, off, n int64, punch bool) error 
 }
 
 func TestMoveManySnapshots(t *testing.T) {
+	tier.Full(t)
 	movingTest(t, func(t *testing.T, m *moving) {
 		for i := range *moveSnapshots {
 			m.store(m.places[i%len(m.places)])
@@ -273,7 +274,6 @@ func TestMoveManySnapshots(t *testing.T) {
 }
 
 func TestMoveHugeSparseVolume(t *testing.T) {
-	skipIfShort(t)
 	virtual(t, func(t *testing.T) {
 		size := fsm.DefaultSettings(uuid.Nil).MaxSize
 		m := startMoving(t, size>>30, 0, size/2, size-chunk.BlockSize)
@@ -329,6 +329,7 @@ func TestMoveFindsAWrongCopy(t *testing.T) {
 
 // The target appears in no list, and the writer outlives a mover that dies during the pause.
 func TestMoverDiesInThePause(t *testing.T) {
+	tier.Full(t)
 	movingTest(t, func(t *testing.T, m *moving) {
 		m.runUntil("after PauseMove", 1)
 		began := time.Now()
@@ -443,6 +444,7 @@ func (m *moving) outrun(delay time.Duration, obeys bool) (stop func() (slowed ti
 }
 
 func TestMoveSlowsAFastWriter(t *testing.T) {
+	tier.Full(t)
 	movingTest(t, func(t *testing.T, m *moving) {
 		stop := m.outrun(time.Second, true)
 		err := m.run(m.ctx, "fast")
@@ -453,6 +455,7 @@ func TestMoveSlowsAFastWriter(t *testing.T) {
 }
 
 func TestMoveGivesUp(t *testing.T) {
+	tier.Full(t)
 	movingTest(t, func(t *testing.T, m *moving) {
 		stop := m.outrun(3*time.Second, false)
 		err := m.run(m.ctx, "fast")
@@ -465,7 +468,7 @@ func TestMoveGivesUp(t *testing.T) {
 
 // The backup knows neither the move nor its pool, and the chunkservers have restarted since.
 func TestAdoptionOfAnUnknownPool(t *testing.T) {
-	skipIfShort(t)
+	tier.Full(t)
 	virtual(t, func(t *testing.T) {
 		m := startMoving(t, 1, scattered(1)...)
 		m.store(m.places[:6]...)
@@ -519,6 +522,7 @@ func TestAdoptionOfAnUnknownPool(t *testing.T) {
 
 // The tombstones of the old pool are gone with it.
 func TestAdoptionAfterThePoolWasDeleted(t *testing.T) {
+	tier.Full(t)
 	movingTest(t, func(t *testing.T, m *moving) {
 		m.move("fast")
 		m.closeDisk()
@@ -576,7 +580,6 @@ func TestMoveGivesWay(t *testing.T) {
 
 // A striped volume of an exact size is moved, and then used like any other.
 func TestLifeAfterAMove(t *testing.T) {
-	skipIfShort(t)
 	virtual(t, func(t *testing.T) {
 		const size = 70<<20 + 3*chunk.BlockSize
 		m := startMoving(t, 1, 0, 60<<10, 64<<10, 200<<10, chunk.Size, 64<<20, size-chunk.BlockSize)
@@ -639,7 +642,6 @@ func (m *moving) addFillableDisk(class string) *atomic.Bool {
 
 // The pool fills up after the first check. The leader then stops the move, which resumes once there is space.
 func TestMoveStopsForLackOfSpace(t *testing.T) {
-	skipIfShort(t)
 	virtual(t, func(t *testing.T) {
 		m := startMoving(t, 1, scattered(1)...)
 		m.store(m.places[:6]...)
@@ -664,7 +666,7 @@ func TestMoveStopsForLackOfSpace(t *testing.T) {
 }
 
 func TestMoveToAFaultyPool(t *testing.T) {
-	skipIfShort(t)
+	tier.Full(t)
 	virtual(t, func(t *testing.T) {
 		m := startMoving(t, 1, scattered(1)...)
 		m.store(m.places[:3]...)

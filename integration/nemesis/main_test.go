@@ -17,6 +17,7 @@ import (
 	"github.com/localsnap/localsnap/integration/internal/modeldrive"
 	"github.com/localsnap/localsnap/integration/testkit/testneed"
 	"github.com/localsnap/localsnap/integration/testkit/testseed"
+	"github.com/localsnap/localsnap/integration/testkit/tier"
 )
 
 var long = flag.Bool("long", false, "run the stories that take minutes, with the limits that are promised")
@@ -53,8 +54,8 @@ func TestMain(m *testing.M) {
 		}
 		os.Exit(m.Run())
 	}
-	if missing() != "" {
-		os.Exit(m.Run()) // those who need what is missing say so
+	if tier.Quick() || missing() != "" {
+		os.Exit(m.Run()) // needNamespaces skips the tests that need the namespaces
 	}
 	code, err := runInside()
 	if err != nil {
@@ -90,6 +91,7 @@ func runInside() (int, error) {
 	inside := exec.Command("sh", append([]string{"-c", `"$0" "$@"; exit`, self}, os.Args[1:]...)...)
 	others := func(variable string) bool { return strings.HasPrefix(variable, "LOCALSNAP_") } // which name another cluster
 	inside.Env = append(slices.DeleteFunc(os.Environ(), others), binaryVariable+"="+binary, previousVariable+"="+old, "TMPDIR="+dir)
+	inside.Env = append(inside.Env, tier.Variable+"="+os.Getenv(tier.Variable))
 	inside.Stdin, inside.Stdout, inside.Stderr = os.Stdin, os.Stdout, os.Stderr
 	inside.SysProcAttr = &syscall.SysProcAttr{
 		Cloneflags: syscall.CLONE_NEWNS | syscall.CLONE_NEWPID | syscall.CLONE_NEWNET,

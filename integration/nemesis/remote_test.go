@@ -28,7 +28,7 @@ func TestRemoteJob(t *testing.T) {
 		balancer.Each(t, testRemoteJob)
 		return
 	}
-	testneed.Programs(t, string(balancer.HAProxy)) // make test installs no other balancer
+	testneed.Programs(t, string(balancer.HAProxy)) // make test-all installs no other balancer
 	testRemoteJob(t, balancer.HAProxy)
 }
 

@@ -5,9 +5,12 @@ import (
 	"os/exec"
 	"strings"
 	"testing"
+
+	"github.com/localsnap/localsnap/integration/testkit/tier"
 )
 
 func TestRun(t *testing.T) {
+	tier.Full(t)
 	t.Setenv("PATH", "")
 	if out, err := Run(t.Context(), "sh", "-c", "echo text | cat"); out != "text" || err != nil {
 		t.Errorf("without PATH: %q, %v", out, err)
@@ -21,12 +24,14 @@ func TestRun(t *testing.T) {
 }
 
 func TestEndlessOutput(t *testing.T) {
+	tier.Full(t)
 	if out, _, err := Capture(exec.CommandContext(t.Context(), "yes"), 5); out != "y\ny\ny" || err == nil {
 		t.Errorf("got %q, %v; want five bytes and an error", out, err)
 	}
 }
 
 func TestBackgroundDropsTheEnvironment(t *testing.T) {
+	tier.Full(t)
 	t.Setenv("RUNNER_TRACKING_ID", "of-the-job")
 	t.Setenv("LOCALSNAP_TOKEN", "of-the-job")
 	t.Setenv("LOCALSNAP_CONFIG_DIR", "/config")

@@ -4,10 +4,13 @@ import (
 	"os/exec"
 	"strings"
 	"testing"
+
+	"github.com/localsnap/localsnap/integration/testkit/tier"
 )
 
 // A shell reads each quoted name as one argument with the original bytes.
 func TestArgumentInShell(t *testing.T) {
+	tier.Full(t)
 	t.Parallel()
 	names := []string{"", "/数据", "/a\u200bb", "/\U000e0001", "\u0085", " /a", "it's \"so\"\\n\t1"}
 	for c := byte(1); c < 0x80; c++ {

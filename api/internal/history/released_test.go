@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/localsnap/localsnap/api/client"
+	"github.com/localsnap/localsnap/integration/testkit/tier"
 )
 
 // openReleased opens the file that a commit wrote.
@@ -22,6 +23,7 @@ func openReleased(t *testing.T, commit string) *Store {
 
 // Version 0.7.0 wrote this file. It has frames in each tier, from three days with 7 writes per second.
 func TestReleasedFile(t *testing.T) {
+	tier.Full(t)
 	t.Parallel()
 	s := openReleased(t, "cec2ef06")
 	now := time.Date(2026, time.March, 5, 0, 5, 0, 0, time.UTC)
@@ -34,6 +36,7 @@ func TestReleasedFile(t *testing.T) {
 
 // Version 0.8.0 wrote this file. It has a request that hung for two hours.
 func TestReleasedOutage(t *testing.T) {
+	tier.Full(t)
 	t.Parallel()
 	s, period := openReleased(t, "a2dcd794"), last(time.Hour, second(7300))
 	expect(t, "the outages", s.Outages(period, Volume("v")), []Outage{{Kind: Hung, From: second(10), To: second(7210)}})
@@ -42,6 +45,7 @@ func TestReleasedOutage(t *testing.T) {
 
 // Version 0.11.0 wrote this file. It has a private copy of the volume "cache", with 7 writes per second.
 func TestReleasedPrivateCopy(t *testing.T) {
+	tier.Full(t)
 	t.Parallel()
 	ranking := openReleased(t, "99f9306c").Rank(last(2*Step, midnight.Add(2*Step)))
 	ranking.MergeCopies(func(_ string, c PrivateCopy) bool { return c.User == "web" })

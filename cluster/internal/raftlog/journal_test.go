@@ -22,6 +22,7 @@ import (
 
 	"github.com/localsnap/localsnap/chunkserver/bolt"
 	"github.com/localsnap/localsnap/chunkserver/chunk"
+	"github.com/localsnap/localsnap/integration/testkit/tier"
 )
 
 var steps = flag.Int("steps", 80, "number of steps of TestPowerFailuresWithJournal")
@@ -29,6 +30,7 @@ var steps = flag.Int("steps", 80, "number of steps of TestPowerFailuresWithJourn
 // The power fails at each flush of either file: in appends, checkpoints and truncations, and while the log stops, starts
 // and recovers. That leaves the log from before or after the step, and never looks like damage.
 func TestPowerFailuresWithJournal(t *testing.T) {
+	tier.Full(t)
 	synctest.Test(t, func(t *testing.T) {
 		r := rand.New(rand.NewPCG(*seed, 4))
 		m := startMachine(t)

@@ -9,6 +9,7 @@ import (
 	"github.com/localsnap/localsnap/chunkserver/chunk"
 	"github.com/localsnap/localsnap/chunkserver/space"
 	"github.com/localsnap/localsnap/integration/testkit/testseed"
+	"github.com/localsnap/localsnap/integration/testkit/tier"
 )
 
 // fullSize is the number of volumes among a million records.
@@ -47,6 +48,7 @@ func measureAll(l *Ledger, result func(chunk.VolumeID) Volume) (measurements int
 
 // A cost that grew with the square of the volumes would make this test time out.
 func TestMeasurementsFollowTheChanges(t *testing.T) {
+	tier.Full(t)
 	t.Parallel()
 	for _, family := range []int{10, fullSize} {
 		shared := uint64(1)

@@ -16,6 +16,7 @@ import (
 
 	"github.com/localsnap/localsnap/cmd/internal/backup/place/placetest"
 	"github.com/localsnap/localsnap/integration/testkit/testseed"
+	"github.com/localsnap/localsnap/integration/testkit/tier"
 )
 
 // After any sequence of writes, backups, deletions and prunes, every remaining backup restores
@@ -316,7 +317,7 @@ func TestKeys(t *testing.T) {
 
 func TestDecompressionIsBounded(t *testing.T) {
 	t.Parallel()
-	if testing.Short() {
+	if tier.Short() {
 		t.Skip("compresses 100 MiB in one goroutine")
 	}
 	r := open(t, new(placetest.Memory), nil)

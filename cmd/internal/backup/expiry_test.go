@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/localsnap/localsnap/cmd/internal/backup/place/placetest"
+	"github.com/localsnap/localsnap/integration/testkit/tier"
 )
 
 // Two backups of a volume expire only with the option, a valid deletion record, and enough time.
@@ -18,7 +19,7 @@ func TestExpiry(t *testing.T) {
 		"deleted": 0, "no option": 2, "too recent": 2, "not recorded": 2, "corrupt record": 2, "another volume's record": 2,
 		"newer backup": 3, "older snapshot backed up": 3, "pinned": 1, "another volume pruned": 2, "dry run": 2,
 	} {
-		if testing.Short() && want > 1 {
+		if tier.Short() && want > 1 {
 			continue
 		}
 		t.Run(name, func(t *testing.T) {

@@ -17,6 +17,7 @@ import (
 
 	"github.com/localsnap/localsnap/chunkserver/buffer"
 	"github.com/localsnap/localsnap/cmd/internal/backup/place"
+	"github.com/localsnap/localsnap/integration/testkit/tier"
 )
 
 // disk models a volume as a map from block number to the seed of its content. A missing block is a hole,
@@ -221,7 +222,7 @@ func wantRestored(t testing.TB, r *Repository, v *volume, b Backup) {
 
 // scaled returns short under -short, and full otherwise.
 func scaled(full, short int) int {
-	if testing.Short() {
+	if tier.Short() {
 		return short
 	}
 	return full

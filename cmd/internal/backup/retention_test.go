@@ -14,6 +14,7 @@ import (
 
 	"github.com/localsnap/localsnap/cmd/internal/backup/place/placetest"
 	"github.com/localsnap/localsnap/integration/testkit/testseed"
+	"github.com/localsnap/localsnap/integration/testkit/tier"
 )
 
 const testCluster = "00000000-0000-0000-0000-00000000000a"
@@ -180,6 +181,7 @@ func (l *timeline) play(events []event, upgrade int, o PruneOptions) (remaining 
 // Whatever an owner or a guest does with clones and shares, prune keeps each backup that it would keep without them.
 // The test plays each history twice, and omits the clones and shares the second time.
 func TestClonesCostNoBackup(t *testing.T) {
+	tier.Full(t)
 	t.Parallel()
 	actions := []string{"run", "run", "run", "prune", "prune", "clone", "clone", "share", "delete clones", "delete volume", "back up snapshot"}
 	anEvent := rapid.Custom(func(rt *rapid.T) event {

@@ -13,6 +13,7 @@ import (
 	"time"
 
 	"github.com/localsnap/localsnap/api/client"
+	"github.com/localsnap/localsnap/integration/testkit/tier"
 )
 
 func TestLogLine(t *testing.T) {
@@ -64,6 +65,7 @@ func fixed(name, text string, err error) Part {
 
 // Parts that fail, hang or are too large are noted, and the others are written.
 func TestFailingParts(t *testing.T) {
+	tier.Full(t)
 	path := filepath.Join(t.TempDir(), "b.tar.gz")
 	synctest.Test(t, func(t *testing.T) {
 		stuck := make(chan struct{})

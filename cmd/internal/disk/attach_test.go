@@ -19,6 +19,7 @@ import (
 	"github.com/google/uuid"
 
 	"github.com/localsnap/localsnap/api/client"
+	"github.com/localsnap/localsnap/integration/testkit/tier"
 )
 
 func (device) Discard(context.Context, int64, int64) error { return nil }
@@ -88,6 +89,7 @@ func TestDetachWithoutTheClusterChangesNothing(t *testing.T) {
 
 // A disk that has lost its device, as in a reboot, finds the copy to which it has written.
 func TestDiskKeepsItsWrittenCopy(t *testing.T) {
+	tier.Full(t)
 	t.Parallel()
 	cluster := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		reply := client.ReservationReply{Reply: client.Reply{Message: "ok"}, Reservation: client.Reservation{UUID: "mine"}}

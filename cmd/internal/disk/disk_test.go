@@ -27,6 +27,7 @@ import (
 	"github.com/localsnap/localsnap/cmd/internal/disk/internal/signature"
 	"github.com/localsnap/localsnap/integration/testkit/polltest"
 	"github.com/localsnap/localsnap/integration/testkit/testneed"
+	"github.com/localsnap/localsnap/integration/testkit/tier"
 	"github.com/localsnap/localsnap/internal/flock"
 	"github.com/localsnap/localsnap/internal/program"
 )
@@ -104,6 +105,7 @@ func TestRecordsAreLocked(t *testing.T) {
 
 // A program that changes a disk keeps the record locked, even if it outlives its parent.
 func TestProgramsHaveRecordsLocked(t *testing.T) {
+	tier.Full(t)
 	t.Parallel()
 	m := &Machine{Dir: t.TempDir()}
 	r, err := m.open(t.Context(), "db", true)

@@ -12,6 +12,7 @@ import (
 	"github.com/google/go-cmp/cmp"
 
 	"github.com/localsnap/localsnap/api/client"
+	"github.com/localsnap/localsnap/integration/testkit/tier"
 )
 
 const jobName = "job"
@@ -141,6 +142,7 @@ func TestSaveRefuses(t *testing.T) {
 }
 
 func TestSandboxOnlyDelaysTheSave(t *testing.T) {
+	tier.Full(t)
 	t.Parallel()
 	h := newFakeHost(t, true, false)
 	must(t, h.begin(t.Context()))

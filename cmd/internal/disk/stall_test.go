@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"github.com/localsnap/localsnap/integration/testkit/polltest"
+	"github.com/localsnap/localsnap/integration/testkit/tier"
 	"github.com/localsnap/localsnap/internal/sleep"
 )
 
@@ -90,6 +91,7 @@ func (h *fakeHost) checkBrief(t *testing.T, began time.Time) {
 }
 
 func TestSaveIsAbandonedInAnOutage(t *testing.T) {
+	tier.Full(t)
 	t.Parallel()
 	for step, want := range map[string]string{"": "cannot save", "keeper sync": "no progress", "flush 3": "no progress"} {
 		t.Run(step, func(t *testing.T) {
@@ -110,6 +112,7 @@ func TestSaveIsAbandonedInAnOutage(t *testing.T) {
 }
 
 func TestSetupIsAbandonedInAnOutage(t *testing.T) {
+	tier.Full(t)
 	t.Parallel()
 	for _, step := range []string{"mkfs.xfs", "mount"} {
 		t.Run(step, func(t *testing.T) {

@@ -7,6 +7,7 @@ import (
 
 	"github.com/localsnap/localsnap/api/client"
 	"github.com/localsnap/localsnap/cmd/internal/apitest"
+	"github.com/localsnap/localsnap/integration/testkit/tier"
 )
 
 // withOutdatedDraft returns a plugin whose volume "copy" has a draft. That is a clone of /db from before a write.
@@ -36,11 +37,13 @@ func wantCopy(t *testing.T, p *Plugin, want string) {
 }
 
 func TestOutdatedDraftIsReplaced(t *testing.T) {
+	tier.Full(t)
 	t.Parallel()
 	wantCopy(t, withOutdatedDraft(t), "friday")
 }
 
 func TestInterruptedFormatIsRepeated(t *testing.T) {
+	tier.Full(t)
 	t.Parallel()
 	p := withOutdatedDraft(t)
 	if err := p.format(t.Context(), options{}, p.draft("new"), ""); err != nil {
@@ -65,6 +68,7 @@ func (f afterClone) RoundTrip(r *http.Request) (*http.Response, error) {
 }
 
 func TestDraftOfAnotherMachineStays(t *testing.T) {
+	tier.Full(t)
 	t.Parallel()
 	p := withOutdatedDraft(t)
 	other := p.API

@@ -11,6 +11,7 @@ import (
 
 	"github.com/localsnap/localsnap/api/client"
 	"github.com/localsnap/localsnap/cmd/internal/apitest"
+	"github.com/localsnap/localsnap/integration/testkit/tier"
 )
 
 // call sends one request to a plugin. The error is that of the connection.
@@ -35,6 +36,7 @@ func call(t *testing.T, p *Plugin, method, body string) (r response, err error) 
 // A plugin that restarts without access to the cluster still reports the
 // volumes that it knew, and no others.
 func TestVolumesSurviveOutage(t *testing.T) {
+	tier.Full(t)
 	t.Parallel()
 	api, _ := apitest.Cluster(t)
 	down := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) { w.WriteHeader(http.StatusBadGateway) }))

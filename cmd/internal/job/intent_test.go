@@ -10,6 +10,7 @@ import (
 	"github.com/localsnap/localsnap/api/client"
 	"github.com/localsnap/localsnap/cmd/internal/apitest"
 	"github.com/localsnap/localsnap/cmd/internal/disk"
+	"github.com/localsnap/localsnap/integration/testkit/tier"
 )
 
 func must(t *testing.T, err error) {
@@ -27,6 +28,7 @@ func abandon(t *testing.T, dir intentDir, in intent) {
 }
 
 func TestOnlyAbandonedCopiesAreRemoved(t *testing.T) {
+	tier.Full(t)
 	api, _ := apitest.Cluster(t)
 	ctx, dir := t.Context(), intentDir(t.TempDir())
 	must(t, api.CreateFile(ctx, client.CreateFileRequest{User: "ann", File: "/golden", Size: 1}))

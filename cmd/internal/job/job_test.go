@@ -16,6 +16,7 @@ import (
 	"time"
 
 	"github.com/localsnap/localsnap/integration/testkit/polltest"
+	"github.com/localsnap/localsnap/integration/testkit/tier"
 )
 
 // TestMain also plays the processes of a job. Only the holder's disks and its cluster are fakes.
@@ -117,6 +118,7 @@ func playDetach() error {
 
 func fakeSudo(t *testing.T, dir string) {
 	t.Helper()
+	tier.Full(t)
 	must(t, os.WriteFile(dir+"/sudo", []byte("#!/bin/sh\nshift; exec \"$@\"\n"), 0o700))
 }
 
@@ -306,6 +308,7 @@ func TestInterruptedJobDiesFromTheSignal(t *testing.T) {
 }
 
 func TestScriptNeedsNoInterpreterLine(t *testing.T) {
+	tier.Full(t)
 	dir := t.TempDir()
 	must(t, os.WriteFile(dir+"/script", []byte("exit $1\n"), 0o700))
 	if status, output := runJob(t, dir, Discard, "", "./script", "9"); status != 9 {

@@ -16,9 +16,11 @@ import (
 	"github.com/localsnap/localsnap/chunkserver/nbd"
 	"github.com/localsnap/localsnap/cmd/internal/apitest"
 	"github.com/localsnap/localsnap/cmd/internal/disk"
+	"github.com/localsnap/localsnap/integration/testkit/tier"
 )
 
 func TestSocketServesAPrivateCopy(t *testing.T) {
+	tier.Full(t)
 	t.Run("remote", func(t *testing.T) { testSocket(t, disk.LocalStore{}) })
 	t.Run("local", func(t *testing.T) { testSocket(t, disk.LocalStore{Dir: t.TempDir()}) })
 }

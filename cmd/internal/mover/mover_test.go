@@ -24,6 +24,7 @@ import (
 	"github.com/localsnap/localsnap/cmd/role"
 	"github.com/localsnap/localsnap/integration/testkit/polltest"
 	"github.com/localsnap/localsnap/integration/testkit/testneed"
+	"github.com/localsnap/localsnap/integration/testkit/tier"
 	"github.com/localsnap/localsnap/internal/launch"
 )
 
@@ -131,6 +132,7 @@ func numberedBlock(number uint64) []byte {
 }
 
 func TestBackupsContinueAfterAMove(t *testing.T) {
+	tier.Full(t)
 	const size, changed = 16 << 20, 256 << 10
 	a, standby, place := newSite(t), newSite(t), new(placetest.Memory)
 	a.must(backup.Init(a.ctx, place, nil))

@@ -8,6 +8,8 @@ import (
 	"testing"
 	"testing/synctest"
 	"time"
+
+	"github.com/localsnap/localsnap/integration/testkit/tier"
 )
 
 // A testLog records its lines. The test changes its faults only while the queue's goroutine is blocked or has ended.
@@ -109,6 +111,7 @@ func TestBlockedLog(t *testing.T) {
 
 // The log takes a hundredth of the lines, and never catches up.
 func TestSlowLog(t *testing.T) {
+	tier.Full(t)
 	synctest.Test(t, func(t *testing.T) {
 		log := &testLog{delay: 100 * time.Millisecond}
 		q, began := New(log), time.Now()

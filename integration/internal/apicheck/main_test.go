@@ -5,6 +5,8 @@ import (
 	"path/filepath"
 	"strings"
 	"testing"
+
+	"github.com/localsnap/localsnap/integration/testkit/tier"
 )
 
 func TestCheck(t *testing.T) {
@@ -34,6 +36,7 @@ func TestCheck(t *testing.T) {
 }
 
 func TestCheckPortable(t *testing.T) {
+	tier.Full(t)
 	t.Chdir(t.TempDir())
 	write(t, "go.mod", "module example.com/m\ngo 1.24")
 	write(t, "api/volumeio/volumeio.go", `package volumeio; import _ "example.com/m/lock"`)

@@ -17,6 +17,7 @@ import (
 
 	"github.com/localsnap/localsnap/integration/testkit/testneed"
 	"github.com/localsnap/localsnap/integration/testkit/testseed"
+	"github.com/localsnap/localsnap/integration/testkit/tier"
 )
 
 const pass = "echo '--- PASS: TestFake (0.00s)'"
@@ -29,6 +30,7 @@ func fake(name, script string) target {
 }
 
 func newRunner(t *testing.T) runner {
+	tier.Full(t)
 	return runner{dir: t.TempDir(), commit: func() string { return "first" }}
 }
 
@@ -83,6 +85,7 @@ func TestOverrunFails(t *testing.T) {
 
 // A step whose time ends leaves no process, even one that ignores SIGQUIT or has its own process group.
 func TestStepKillsItsProcesses(t *testing.T) {
+	tier.Full(t)
 	t.Parallel()
 	dir := t.TempDir()
 	pipe := filepath.Join(dir, "pipe")

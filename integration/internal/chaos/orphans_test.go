@@ -10,17 +10,19 @@ import (
 	"testing"
 
 	"github.com/localsnap/localsnap/integration/testkit/testneed"
+	"github.com/localsnap/localsnap/integration/testkit/tier"
 )
 
 // top is the top of the repository.
 const top = "../../.."
 
-// A test that needs a flag skips without it, and go test still succeeds. So does a test that no -run pattern
+// A test that needs a flag or a tier skips without it, and go test still succeeds. So does a test that no -run pattern
 // matches. TestEachTestHasATarget therefore compares the tests' source with the commands of all targets.
 func TestEachTestHasATarget(t *testing.T) {
 	testneed.Programs(t, "make")
 	t.Parallel()
-	commands := slices.Concat(makeCommands(t), chaosCommands(t), guestCommands(t))
+	commands := slices.Concat(makeCommands(t, testTargets(t)...), chaosCommands(t), guestCommands(t))
+	fullTier := makeCommands(t, "test-full")
 
 	tests := readTests(t, top)
 	if len(tests) < 1000 {
@@ -29,6 +31,11 @@ func TestEachTestHasATarget(t *testing.T) {
 	for _, test := range tests {
 		if !slices.ContainsFunc(commands, test.runsWith) {
 			t.Errorf("no target runs all of %s in %s: add it, with its flags, to the Makefile or to targets.go", test.name, test.pkg)
+		}
+
+		needsOnlyFullTier := test.runsWith(parseCommand("LOCALSNAP_TIER=full go test -short -race ./..."))
+		if needsOnlyFullTier && !slices.ContainsFunc(fullTier, test.runsWith) {
+			t.Errorf("make test-full omits %s in %s: add the package to one of the Makefile's groups", test.name, test.pkg)
 		}
 	}
 }
@@ -44,7 +51,11 @@ func TestOrphansAreFound(t *testing.T) {
 		func TestSize(t *testing.T) { if *size == 0 || os.Getuid() != 0 { t.Skipf("") } }
 		func TestCases(t *testing.T) { t.Run("", func(t *testing.T) { if testing.Short() && i > 0 { t.Skip() } }) }
 		func TestAllocations(t *testing.T) { if race.Enabled { t.Skip() } }
-		func TestMutants(t *testing.T) { mutants.Hunt{}.Catch(t, nil) }`
+		func TestMutants(t *testing.T) { mutants.Hunt{}.Catch(t, nil) }
+		func TestFull(t *testing.T) { tier.Full(t) }
+		func TestRoot(t *testing.T) { testneed.Root(t) }
+		func TestBulk(t *testing.T) { if tier.Short() { t.Skip() } }
+		func TestMinutes(t *testing.T) { tier.Long(t) }`
 	must(t, os.Mkdir(dir+"/p", 0o700))
 	must(t, os.WriteFile(dir+"/p/p_test.go", []byte(source), 0o600))
 	tests := readTests(t, dir)
@@ -58,6 +69,11 @@ func TestOrphansAreFound(t *testing.T) {
 		"go test ./p -size 1 -skip 'Cases|Al'": "TestPlain TestSize",
 		"go test ./p -mutants -run Mutants":    "TestMutants",
 		"go test ./p -run TestCases/first":     "",
+
+		"LOCALSNAP_TIER=full go test ./...":            "TestPlain TestCases TestAllocations TestFull TestRoot TestBulk",
+		"LOCALSNAP_TIER=long go test ./p -short -race": "TestPlain TestFull TestRoot TestMinutes",
+		"LOCALSNAP_TIER=full go test ./p -run Minutes": "",
+		"go test ./p -run Minutes":                     "TestMinutes",
 	} {
 		var got []string
 		for _, test := range tests {
@@ -71,7 +87,7 @@ func TestOrphansAreFound(t *testing.T) {
 	}
 }
 
-// A command is the list of words of one go test.
+// A command is the list of words of one go test, including the variables before it.
 type command []string
 
 var shellWord = regexp.MustCompile(`'[^']*'|\S+`)
@@ -93,11 +109,25 @@ func (c command) pattern(flag string) string {
 	return ""
 }
 
+// tier returns the name of the tier that c runs, by the rules of package tier.
+func (c command) tier() string {
+	for _, word := range c {
+		if name, found := strings.CutPrefix(word, tier.Variable+"="); found {
+			return name
+		}
+	}
+	if c.has("run") {
+		return "long"
+	}
+	return "quick"
+}
+
 // selects reports whether c starts a test with all its subtests.
 func (c command) selects(pkg, test string) bool {
 	run, skip := c.pattern("run"), c.pattern("skip")
 	filtersSubtests := strings.Contains(run+skip, "/")
-	if !slices.Contains(c, "./"+pkg) || c.has("c") || filtersSubtests {
+	hasPackage := slices.Contains(c, "./"+pkg) || slices.Contains(c, "./...")
+	if !hasPackage || c.has("c") || filtersSubtests {
 		return false
 	}
 
@@ -105,27 +135,30 @@ func (c command) selects(pkg, test string) bool {
 	return !skipped && regexp.MustCompile(run).MatchString(test)
 }
 
-// makeCommands returns the commands of the test targets that make help lists.
-func makeCommands(t *testing.T) (commands []command) {
-	runMake := func(args ...string) string {
-		cmd := exec.CommandContext(t.Context(), "make", args...)
-		cmd.Dir = top
-		cmd.Env = append(os.Environ(), "MAKEFLAGS=", "TESTFLAGS=", "GO=go") // a make that has started this test passes them on
-		out, err := cmd.CombinedOutput()
-		if err != nil {
-			t.Fatalf("%v: %v\n%s", cmd, err, out)
-		}
-		return string(out)
+func runMake(t *testing.T, args ...string) string {
+	cmd := exec.CommandContext(t.Context(), "make", args...)
+	cmd.Dir = top
+	cmd.Env = append(os.Environ(), "MAKEFLAGS=", "TESTFLAGS=", "GO=go") // a make that has started this test passes them on
+	out, err := cmd.CombinedOutput()
+	if err != nil {
+		t.Fatalf("%v: %v\n%s", cmd, err, out)
 	}
+	return string(out)
+}
 
-	args := []string{"--dry-run", "picture"}
-	for _, target := range regexp.MustCompile(`(?m)^  make (test\S*)`).FindAllStringSubmatch(runMake("help"), -1) {
+// testTargets returns the targets that make help lists, and that run tests.
+func testTargets(t *testing.T) []string {
+	targets := []string{"picture"}
+	for _, target := range regexp.MustCompile(`(?m)^  make (test\S*)`).FindAllStringSubmatch(runMake(t, "help"), -1) {
 		if target[1] != "test-changed" { // its tests depend on the changes, and it would run them despite --dry-run
-			args = append(args, target[1])
+			targets = append(targets, target[1])
 		}
 	}
+	return targets
+}
 
-	for line := range strings.Lines(runMake(args...)) {
+func makeCommands(t *testing.T, targets ...string) (commands []command) {
+	for line := range strings.Lines(runMake(t, append([]string{"--dry-run"}, targets...)...)) {
 		if strings.Contains(line, "go test ") {
 			commands = append(commands, parseCommand(line))
 		}
@@ -136,7 +169,7 @@ func makeCommands(t *testing.T) (commands []command) {
 func chaosCommands(t *testing.T) (commands []command) {
 	for _, target := range targets(releases(t)) {
 		for _, s := range target.steps(1, target.share) {
-			commands = append(commands, s.args)
+			commands = append(commands, slices.Concat(s.env, s.args))
 		}
 	}
 	return commands

@@ -14,8 +14,8 @@ import (
 	"testing"
 )
 
-// This file reads from the source of each test which flags make it skip. It ignores conditions that depend on the
-// machine, because package testneed makes those fail in CI.
+// This file reads from the source of each test which flags and tiers make it skip. It ignores conditions that depend
+// on the machine, because package testneed makes those fail in CI.
 
 // A sourceTest is a test function.
 type sourceTest struct {
@@ -35,8 +35,17 @@ func (s sourceTest) runsWith(c command) bool {
 // evaluate returns the value of a condition, without its operands that depend on no flag. known is false if no
 // operand remains. A flag is taken to be zero unless the command has it.
 func (s sourceTest) evaluate(condition ast.Expr, c command) (holds, known bool) {
-	if flag, found := s.flags[types.ExprString(condition)]; found {
+	text := types.ExprString(condition)
+	if flag, found := s.flags[text]; found {
 		return c.has(flag), true
+	}
+	switch text {
+	case "tier.Quick()":
+		return c.tier() == "quick", true
+	case "tier.Short()":
+		return c.tier() == "quick" || c.has("short"), true
+	case belowLongTier.Name:
+		return c.tier() != "long", true
 	}
 
 	switch e := condition.(type) {
@@ -111,8 +120,12 @@ type sourcePackage struct {
 	flags     map[string]string        // see sourceTest
 }
 
-// withoutMutants is the condition under which mutants.Hunt.Catch compiles nothing.
-var withoutMutants = &ast.UnaryExpr{Op: token.NOT, X: ast.NewIdent("-mutants")}
+// These are the conditions under which functions of other packages skip.
+var (
+	withoutMutants = &ast.UnaryExpr{Op: token.NOT, X: ast.NewIdent("-mutants")} // mutants.Hunt.Catch then compiles nothing
+	inQuickTier    = ast.NewIdent("tier.Quick()")
+	belowLongTier  = ast.NewIdent("below the long tier")
+)
 
 func newSourcePackage() *sourcePackage {
 	return &sourcePackage{
@@ -167,8 +180,13 @@ func (p *sourcePackage) skips(name string, seen map[string]bool) (conditions []a
 			}
 		case *ast.CallExpr:
 			called := types.ExprString(n.Fun)
-			if strings.HasSuffix(called, ".Catch") {
+			switch {
+			case strings.HasSuffix(called, ".Catch"):
 				conditions = append(conditions, withoutMutants)
+			case called == "tier.Full", strings.HasPrefix(called, "testneed."):
+				conditions = append(conditions, inQuickTier)
+			case called == "tier.Long":
+				conditions = append(conditions, belowLongTier)
 			}
 			conditions = append(conditions, p.skips(called, seen)...)
 		}

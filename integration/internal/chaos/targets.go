@@ -80,8 +80,8 @@ func targets(releases []string) []target {
 		fixed("generations", 20, goTest(nemesis, "TestJobGenerations TestRunInFullPool TestRunRevivesRelayDuringSetup TestRunIsKilledBeforeItsRecord", "-long -generations 300")),
 		fixed("paths", 11, goTest(nemesis, pathTests, "-long")),
 		// No list names the random tests, so this target cannot miss one.
-		fixed("seeds", 25, step{args: []string{"make", "test", "TESTFLAGS=-v"}}).in(everyRun),
-		fixed("races", 24, raceTest("cmd/role", "", ""), step{args: []string{"make", "test-long", "TESTFLAGS=-v"}}),
+		fixed("seeds", 35, step{args: []string{"make", "test-full", "TESTFLAGS=-v"}}).in(everyRun),
+		fixed("races", 32, step{args: []string{"make", "test-long", "TESTFLAGS=-v"}}),
 		fixed("mutants", 17, goTest(store, "TestMutants TestMutantsOfMoves TestMutantsOfLostWrites TestMutantsOfSharedPages", "-mutants"), goTest("chunkserver/replica", "TestMutants", "-mutants"),
 			goTest("chunkserver/resync", "TestMutants", "-mutants"), goTest("cluster/fleet", "TestMutants TestReplicaMutants TestJournalMutants TestGuardMutants", "-mutants"),
 			goTest("cluster/lease", "TestMutants", "-mutants"), goTest("cmd/role", "TestPairMutants", "-mutants"), goTest("chunkserver", "TestMutants", "-mutants"),
@@ -218,6 +218,8 @@ func goTest(pkg, tests, flags string, values ...any) step {
 	s := step{args: []string{"go", "test", "./" + pkg, "-v", "-count=1", "-timeout=0"}, tests: strings.Fields(tests)}
 	if len(s.tests) > 0 {
 		s.args = append(s.args, "-run", "^("+strings.Join(s.tests, "|")+")$")
+	} else {
+		s.env = []string{"LOCALSNAP_TIER=long"} // the tier that -run selects too
 	}
 	s.args = append(s.args, strings.Fields(fmt.Sprintf(flags, values...))...)
 	s.fixedSeeds = slices.Contains(s.args, "-mutants") || slices.Contains(s.args, "-branches")
@@ -228,14 +230,14 @@ func goTest(pkg, tests, flags string, values ...any) step {
 // run faster with fewer garbage collections.
 func simulation(tests, flags string, values ...any) step {
 	s := goTest("cluster/fleet", tests, flags, values...)
-	s.env = []string{"GOGC=800"}
+	s.env = append(s.env, "GOGC=800")
 	return s
 }
 
 // raceTest is goTest with the race detector. The Makefile says why it needs -cpu 1.
 func raceTest(pkg, tests, flags string) step {
 	s := goTest(pkg, tests, "-race -cpu 1 -parallel 2 %s", flags)
-	s.env = []string{"CGO_ENABLED=1"}
+	s.env = append(s.env, "CGO_ENABLED=1")
 	return s
 }
 

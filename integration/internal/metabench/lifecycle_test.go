@@ -10,6 +10,7 @@ import (
 	"github.com/google/go-cmp/cmp"
 
 	"github.com/localsnap/localsnap/integration"
+	"github.com/localsnap/localsnap/integration/testkit/tier"
 )
 
 // forgetful is a control that omits one operation, and reports success.
@@ -69,7 +70,7 @@ func must(t *testing.T, err error) {
 }
 
 func TestLifecycle(t *testing.T) {
-	if testing.Short() {
+	if tier.Short() {
 		t.Skip("it starts three nodes")
 	}
 	binary := filepath.Join(t.TempDir(), "localsnap")

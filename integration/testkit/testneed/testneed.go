@@ -1,5 +1,6 @@
 // Package testneed skips the tests that need more than the machine offers, such as root or a program.
-// CI must run every test, so there such a test fails instead.
+// CI must run every test, so there such a test fails instead. Each function puts its test into the full tier,
+// so the quick tier runs the same tests on every machine.
 package testneed
 
 import (
@@ -10,16 +11,18 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/localsnap/localsnap/integration/testkit/tier"
 	"github.com/localsnap/localsnap/internal/program"
 )
 
-// logVariable names the file in which "make test" collects the skipped tests. The script .ci/skips prints them.
+// logVariable names the file in which "make test-all" collects the skipped tests. The script .ci/skips prints them.
 const logVariable = "LOCALSNAP_TEST_SKIPS"
 
 // Missing ends a test for which the machine lacks something, such as "loop devices".
 // It skips the test, or fails it if the environment variable CI is set.
 func Missing(t testing.TB, need string) {
 	t.Helper()
+	tier.Full(t)
 	if os.Getenv("CI") != "" {
 		t.Fatalf("this test needs %s, and must not skip in CI", need)
 	}
@@ -33,6 +36,7 @@ func Missing(t testing.TB, need string) {
 // Root calls [Missing] unless the test runs as root.
 func Root(t testing.TB) {
 	t.Helper()
+	tier.Full(t)
 	if os.Geteuid() != 0 {
 		Missing(t, "root")
 	}
@@ -41,6 +45,7 @@ func Root(t testing.TB) {
 // Programs calls [Missing] unless [program.Find] finds all the programs.
 func Programs(t testing.TB, names ...string) {
 	t.Helper()
+	tier.Full(t)
 	for _, name := range names {
 		if _, err := program.Find(name); err != nil {
 			Missing(t, name)
@@ -80,6 +85,7 @@ func logSkip(test, need string) error {
 // a user interface, which needs less CPU time. Some distributions have only the full one.
 func Chromium(t testing.TB) string {
 	t.Helper()
+	tier.Full(t)
 	const headless = "chromium-headless-shell"
 	for _, name := range []string{headless, "chromium"} {
 		if path, err := program.Find(name); err == nil {

@@ -5,8 +5,8 @@
 //   - The full tier may depend on real time, root, programs and large counts. "make test-all" runs it.
 //   - The long tier may take minutes. "make test-long" and "make chaos" run it.
 //
-// The environment variable LOCALSNAP_TIER selects a tier. Without that variable, the flag -run selects the long
-// tier, so that a test never skips when a developer names it.
+// The environment variable LOCALSNAP_TIER selects a tier. Without that variable, the flags -run and -bench select the
+// long tier, so that a test never skips when a developer names it.
 package tier
 
 import (
@@ -16,8 +16,8 @@ import (
 	"testing"
 )
 
-// variable is the environment variable that selects a tier.
-const variable = "LOCALSNAP_TIER"
+// Variable is the environment variable that selects a tier.
+const Variable = "LOCALSNAP_TIER"
 
 type level int
 
@@ -51,14 +51,16 @@ func Quick() bool { return selected() == quick }
 func Short() bool { return Quick() || testing.Short() }
 
 func selected() level {
-	selected, err := parse(os.Getenv(variable), flag.Lookup("test.run").Value.String())
+	selected, err := parse(os.Getenv(Variable), pattern("run")+pattern("bench"))
 	if err != nil {
 		panic(err) // after a typing error, a run must not pass with fewer tests
 	}
 	return selected
 }
 
-// parse returns the tier for the values of the environment variable and of the flag -run.
+func pattern(testFlag string) string { return flag.Lookup("test." + testFlag).Value.String() }
+
+// parse returns the tier for the values of the environment variable and of the flags that name tests.
 func parse(name, runPattern string) (level, error) {
 	switch name {
 	case "":
@@ -73,5 +75,5 @@ func parse(name, runPattern string) (level, error) {
 	case "long":
 		return long, nil
 	}
-	return quick, fmt.Errorf("$%s is %q: set it to quick, full or long", variable, name)
+	return quick, fmt.Errorf("$%s is %q: set it to quick, full or long", Variable, name)
 }

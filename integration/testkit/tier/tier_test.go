@@ -22,7 +22,7 @@ func TestEachTierIncludesTheLowerOnes(t *testing.T) {
 		"full":  {full: true},
 		"long":  {full: true, long: true},
 	} {
-		t.Setenv(variable, name)
+		t.Setenv(Variable, name)
 		if runs(Full) != want.full || runs(Long) != want.long {
 			t.Errorf("tier %s: full tests run: %v, long tests run: %v; want %+v", name, runs(Full), runs(Long), want)
 		}

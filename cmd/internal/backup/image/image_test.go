@@ -14,6 +14,7 @@ import (
 	"testing"
 
 	"github.com/localsnap/localsnap/integration/testkit/testneed"
+	"github.com/localsnap/localsnap/integration/testkit/tier"
 )
 
 func check(t *testing.T, err error) {
@@ -99,7 +100,7 @@ func export(t *testing.T, v *volume, name string, format Format) error {
 func TestRoundTrip(t *testing.T) {
 	t.Parallel()
 	for _, format := range []Format{Raw, Qcow2, VMDK, VHD, VHDX} {
-		if testing.Short() && format != Qcow2 { // it has the most goroutines
+		if tier.Short() && format != Qcow2 { // it has the most goroutines
 			continue
 		}
 		t.Run(string(format), func(t *testing.T) {
@@ -167,7 +168,7 @@ func TestStreams(t *testing.T) {
 
 func TestExternalReferences(t *testing.T) {
 	t.Parallel()
-	if testing.Short() {
+	if tier.Short() {
 		t.Skip("only runs qemu-img")
 	}
 	testneed.Programs(t, "qemu-img")
@@ -197,7 +198,7 @@ func TestExternalReferences(t *testing.T) {
 
 func TestBadInput(t *testing.T) {
 	t.Parallel()
-	if testing.Short() {
+	if tier.Short() {
 		t.Skip("only runs qemu-img")
 	}
 	testneed.Programs(t, "qemu-img")

@@ -15,6 +15,7 @@ import (
 	"time"
 
 	"github.com/localsnap/localsnap/integration/testkit/testneed"
+	"github.com/localsnap/localsnap/integration/testkit/tier"
 )
 
 // workshop is a directory with a disk of random data in disk.raw, in which tests create images.
@@ -25,7 +26,7 @@ type workshop struct {
 
 func newWorkshop(t *testing.T) workshop {
 	t.Helper()
-	if testing.Short() {
+	if tier.Short() {
 		t.Skip("mostly runs other programs")
 	}
 	testneed.Programs(t, "qemu-img")

@@ -14,9 +14,11 @@ import (
 	"github.com/localsnap/localsnap/api/client"
 	"github.com/localsnap/localsnap/chunkserver/nbd"
 	"github.com/localsnap/localsnap/cmd/internal/apitest"
+	"github.com/localsnap/localsnap/integration/testkit/tier"
 )
 
 func TestImages(t *testing.T) {
+	tier.Full(t)
 	t.Parallel()
 	api, gateway := apitest.Cluster(t)
 	process := &mortal{RoundTripper: api.HTTP.Transport, kill: runtime.Goexit}
@@ -57,7 +59,7 @@ func TestImages(t *testing.T) {
 	}
 
 	t.Run("import killed after each request", func(t *testing.T) {
-		if testing.Short() {
+		if tier.Short() {
 			t.Skip("imports twenty times")
 		}
 		must(t, api.CreateDir(ctx, client.CreateDirRequest{User: "ann", File: "/killed"}))

@@ -22,6 +22,7 @@ import (
 	"github.com/localsnap/localsnap/cmd/internal/backup"
 	"github.com/localsnap/localsnap/cmd/internal/backup/place/placetest"
 	"github.com/localsnap/localsnap/integration/testkit/polltest"
+	"github.com/localsnap/localsnap/integration/testkit/tier"
 )
 
 var rewrite = flag.Bool("rewrite", false, "rewrite testdata/interplay.txt")
@@ -358,7 +359,7 @@ func (f *family) interplayRow(enter func(*family), restored, standby *site) stri
 // TestInterplay crosses the states of volumes and snapshots with backups and restores. The test of the same
 // name in package fsm crosses them with the commands.
 func TestInterplay(t *testing.T) {
-	if testing.Short() {
+	if tier.Short() {
 		t.Skip("starts three clusters")
 	}
 	t.Parallel()

@@ -23,6 +23,7 @@ import (
 	"github.com/localsnap/localsnap/cmd/internal/apitest"
 	"github.com/localsnap/localsnap/cmd/internal/backup"
 	"github.com/localsnap/localsnap/cmd/internal/backup/place/placetest"
+	"github.com/localsnap/localsnap/integration/testkit/tier"
 )
 
 // site is a cluster under test, used by root.
@@ -221,6 +222,7 @@ func wantSame(a, b *site, dir string, options ...cmp.Option) {
 
 // The scenarios share two clusters, which are slow to start. Each has its own repository and directory.
 func TestRecovery(t *testing.T) {
+	tier.Full(t)
 	t.Parallel()
 	a, b := newSite(t), newSite(t)
 	for _, scenario := range []struct {
@@ -248,7 +250,7 @@ func TestRecovery(t *testing.T) {
 		{"badpiece", restoreWithDamagedBase("/badpiece", decaying.basePiece)}, {"badmanifest", restoreWithDamagedBase("/badmanifest", decaying.baseManifest)},
 	} {
 		t.Run(scenario.name, func(t *testing.T) {
-			if testing.Short() && scenario.name != "failures" { // which handles two volumes concurrently
+			if tier.Short() && scenario.name != "failures" { // which handles two volumes concurrently
 				t.Skip("long")
 			}
 			at := new(placetest.Memory)

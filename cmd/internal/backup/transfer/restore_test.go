@@ -17,6 +17,7 @@ import (
 	"github.com/localsnap/localsnap/cmd/internal/apitest"
 	"github.com/localsnap/localsnap/cmd/internal/backup"
 	"github.com/localsnap/localsnap/cmd/internal/backup/place/placetest"
+	"github.com/localsnap/localsnap/integration/testkit/tier"
 )
 
 // mortal simulates a client that is killed after one of its requests is applied, before the reply arrives.
@@ -42,6 +43,7 @@ func (m *mortal) RoundTrip(r *http.Request) (*http.Response, error) {
 // A restore killed at any request never leaves a volume that wrongly looks complete. Repeating it
 // restores the data and leaves nothing else behind.
 func TestKilledRestore(t *testing.T) {
+	tier.Full(t)
 	t.Parallel()
 	api, gateway := apitest.Cluster(t)
 	process := &mortal{RoundTripper: api.HTTP.Transport}

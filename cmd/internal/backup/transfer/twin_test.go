@@ -18,6 +18,7 @@ import (
 	"github.com/localsnap/localsnap/cmd/internal/backup/place/placetest"
 	"github.com/localsnap/localsnap/integration/testkit/polltest"
 	"github.com/localsnap/localsnap/integration/testkit/testseed"
+	"github.com/localsnap/localsnap/integration/testkit/tier"
 )
 
 var (
@@ -35,7 +36,7 @@ const (
 // newest image, and both get the same random operations. No image ever changes. Each restore gives both volumes the same
 // content, path and owner. In the end, no failed draft takes space.
 func TestImageVolumeAndTwin(t *testing.T) {
-	if testing.Short() {
+	if tier.Short() {
 		t.Skip("starts three clusters")
 	}
 	t.Parallel()

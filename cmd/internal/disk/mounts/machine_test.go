@@ -25,6 +25,7 @@ import (
 	"github.com/localsnap/localsnap/api/client"
 	"github.com/localsnap/localsnap/integration"
 	"github.com/localsnap/localsnap/integration/testkit/testneed"
+	"github.com/localsnap/localsnap/integration/testkit/tier"
 )
 
 // A machine is the environment of one test.
@@ -43,6 +44,7 @@ var machines atomic.Int32
 // newMachine creates a machine whose root is reached in the way that layout names.
 func newMachine(t *testing.T, fs, layout string) *machine {
 	t.Helper()
+	tier.Full(t)
 	if need := missing(); need != "" {
 		testneed.Missing(t, need)
 	}

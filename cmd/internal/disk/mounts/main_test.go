@@ -26,6 +26,7 @@ import (
 
 	"github.com/localsnap/localsnap/api/client"
 	"github.com/localsnap/localsnap/integration"
+	"github.com/localsnap/localsnap/integration/testkit/tier"
 	"github.com/localsnap/localsnap/internal/launch"
 )
 
@@ -51,6 +52,9 @@ var api *client.Client
 
 func TestMain(m *testing.M) {
 	flag.Parse()
+	if tier.Quick() {
+		os.Exit(m.Run()) // newMachine skips each test
+	}
 	if need := missing(); need != "" {
 		if *withNBD {
 			fmt.Fprintln(os.Stderr, "the tests need", need)

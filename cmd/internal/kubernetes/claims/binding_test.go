@@ -6,6 +6,7 @@ import (
 	"testing"
 
 	"github.com/localsnap/localsnap/api/client"
+	"github.com/localsnap/localsnap/integration/testkit/tier"
 )
 
 // The notes state each value that Kubernetes compares before it honors a reservation.
@@ -48,6 +49,7 @@ func TestNotesSayWhichClaimsBind(t *testing.T) {
 
 // After kubectl patch has changed a claim's class, the PersistentVolume and the advice have the new one.
 func TestAdviceFollowsPatchedClass(t *testing.T) {
+	tier.Full(t)
 	t.Parallel()
 	const advice = "its spec needs volumeAttributesClassName: " // integration/kubernetes/job reads this too
 	recovered := newRecovery(t, client.CreateFileRequest{Size: 10})

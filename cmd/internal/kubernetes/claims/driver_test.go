@@ -17,6 +17,7 @@ import (
 	"github.com/localsnap/localsnap/api/client"
 	"github.com/localsnap/localsnap/cmd/internal/apitest"
 	"github.com/localsnap/localsnap/cmd/internal/kubernetes/csi"
+	"github.com/localsnap/localsnap/integration/testkit/tier"
 )
 
 const driverUser = "kubernetes"
@@ -75,6 +76,7 @@ func (p *provisioner) create(t *testing.T, r *spec.CreateVolumeRequest) persiste
 
 // A manifest gives a node all that the provisioned PersistentVolume would, even if the controller never saw that.
 func TestManifestMatchesDriver(t *testing.T) {
+	tier.Full(t)
 	t.Parallel()
 	got := newProvisioner(t).create(t, &spec.CreateVolumeRequest{
 		Name: "pvc-1",
@@ -95,6 +97,7 @@ func TestManifestMatchesDriver(t *testing.T) {
 
 // A node can mount a read-only clone of a mounted volume only if it may replay the journal.
 func TestManifestOfReadOnlyClone(t *testing.T) {
+	tier.Full(t)
 	t.Parallel()
 	request := func(claim string, mode spec.VolumeCapability_AccessMode_Mode) *spec.CreateVolumeRequest {
 		return &spec.CreateVolumeRequest{

@@ -20,6 +20,7 @@ import (
 	"github.com/localsnap/localsnap/cmd/internal/backup/place/placetest"
 	"github.com/localsnap/localsnap/cmd/internal/backup/transfer"
 	"github.com/localsnap/localsnap/integration/testkit/polltest"
+	"github.com/localsnap/localsnap/integration/testkit/tier"
 )
 
 // A site is a cluster with its driver.
@@ -164,6 +165,7 @@ func (s site) checkRecovered() {
 }
 
 func TestDeletedSourcesAfterRecovery(t *testing.T) {
+	tier.Full(t)
 	t.Parallel()
 	for _, way := range []string{"restore", "failover", "failover after the first update"} {
 		t.Run(way, func(t *testing.T) {

@@ -8,9 +8,11 @@ import (
 
 	"github.com/localsnap/localsnap/api/client"
 	"github.com/localsnap/localsnap/cmd/internal/apitest"
+	"github.com/localsnap/localsnap/integration/testkit/tier"
 )
 
 func TestAttributesStayWithinTheBindingLimit(t *testing.T) {
+	tier.Full(t)
 	t.Parallel()
 	api, _ := apitest.Cluster(t)
 	p := newProvisioner(t, api, "k8s")

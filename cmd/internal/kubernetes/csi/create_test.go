@@ -20,6 +20,7 @@ import (
 	"github.com/localsnap/localsnap/cluster/keyed"
 	"github.com/localsnap/localsnap/cmd/internal/apitest"
 	"github.com/localsnap/localsnap/integration/testkit/polltest"
+	"github.com/localsnap/localsnap/integration/testkit/tier"
 )
 
 var ext4 = &csi.VolumeCapability{
@@ -140,6 +141,7 @@ func (p provisioner) waitFor(name string, done func(client.FileInfo, error) bool
 }
 
 func TestCreateVolume(t *testing.T) {
+	tier.Full(t)
 	t.Parallel()
 	api, _ := apitest.Cluster(t)
 	const tooLarge = 1 << 20 // GiB
@@ -290,6 +292,7 @@ func TestRetryableErrors(t *testing.T) {
 }
 
 func TestRefusalsComeBeforeCreation(t *testing.T) {
+	tier.Full(t)
 	t.Parallel()
 	api, _ := apitest.Cluster(t)
 	p := newProvisioner(t, api, "k8s")
@@ -316,6 +319,7 @@ func TestRefusalsComeBeforeCreation(t *testing.T) {
 }
 
 func TestParameters(t *testing.T) {
+	tier.Full(t)
 	t.Parallel()
 	api, _ := apitest.Cluster(t)
 	p := newProvisioner(t, api, "k8s")
@@ -354,6 +358,7 @@ func TestParameters(t *testing.T) {
 
 // The class of a moved claim names its old pool, which may be gone.
 func TestCloneIsInThePoolOfItsSource(t *testing.T) {
+	tier.Full(t)
 	t.Parallel()
 	api, _ := apitest.Cluster(t)
 	p := newProvisioner(t, api, "k8s")

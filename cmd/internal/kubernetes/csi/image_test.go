@@ -10,9 +10,11 @@ import (
 
 	"github.com/localsnap/localsnap/api/client"
 	"github.com/localsnap/localsnap/cmd/internal/apitest"
+	"github.com/localsnap/localsnap/integration/testkit/tier"
 )
 
 func TestClaimOfAnImage(t *testing.T) {
+	tier.Full(t)
 	t.Parallel()
 	api, _ := apitest.Cluster(t)
 	p, ctx := newProvisioner(t, api, "k8s"), t.Context()

@@ -11,6 +11,7 @@ import (
 
 	"github.com/localsnap/localsnap/api/client"
 	"github.com/localsnap/localsnap/cmd/internal/apitest"
+	"github.com/localsnap/localsnap/integration/testkit/tier"
 )
 
 // A hookTransport calls the hook in a request's context once the cluster has replied. The driver gets no reply if
@@ -69,6 +70,7 @@ func (p provisioner) killAfter(requests int, call func(provisioner) error) (kill
 }
 
 func TestKilledCreation(t *testing.T) {
+	tier.Full(t)
 	t.Parallel()
 	api := clusterWithHooks(t)
 	for _, from := range []string{"nothing", "image", "snapshot", "volume", "deleted-snapshot", "deleted-volume"} {
@@ -133,6 +135,7 @@ func killCreation(p provisioner, from string, lazy bool, requests int) (killed b
 }
 
 func TestKilledDeletion(t *testing.T) {
+	tier.Full(t)
 	t.Parallel()
 	api := clusterWithHooks(t)
 	deletions := map[string]func(provisioner) error{
@@ -163,6 +166,7 @@ func TestKilledDeletion(t *testing.T) {
 
 // The quota can end between the driver's check and its Extend.
 func TestOnlyTheCreatorDeletesAClone(t *testing.T) {
+	tier.Full(t)
 	t.Parallel()
 	api := clusterWithHooks(t)
 	p := newProvisioner(t, api, "k8s").lazy()

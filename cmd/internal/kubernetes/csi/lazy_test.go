@@ -13,6 +13,7 @@ import (
 	"github.com/localsnap/localsnap/api/client"
 	"github.com/localsnap/localsnap/chunkserver/chunk"
 	"github.com/localsnap/localsnap/cmd/internal/apitest"
+	"github.com/localsnap/localsnap/integration/testkit/tier"
 )
 
 // must ends the test if a step has failed.
@@ -174,7 +175,7 @@ var lazyCases = map[string]func(provisioner){
 		p.wantText("deep", "first")
 	},
 	"snapshot-limit": func(p provisioner) {
-		if testing.Short() {
+		if tier.Short() {
 			p.Skip("creates 1,023 clones")
 		}
 		for i := range 1023 {
@@ -192,6 +193,7 @@ var lazyCases = map[string]func(provisioner){
 }
 
 func TestLazyClones(t *testing.T) {
+	tier.Full(t)
 	t.Parallel()
 	api, _ := apitest.Cluster(t)
 	for user, test := range lazyCases {

@@ -7,10 +7,12 @@ import (
 	"github.com/container-storage-interface/spec/lib/go/csi"
 
 	"github.com/localsnap/localsnap/cmd/internal/apitest"
+	"github.com/localsnap/localsnap/integration/testkit/tier"
 )
 
 // The caller deletes the entries of each page, including the one that its token names, before it asks for the next.
 func TestListsSurviveDeletions(t *testing.T) {
+	tier.Full(t)
 	t.Parallel()
 	api, _ := apitest.Cluster(t)
 	ctx, p := t.Context(), newProvisioner(t, api, "lists")

@@ -18,6 +18,7 @@ import (
 	"github.com/localsnap/localsnap/api/volumeio"
 	"github.com/localsnap/localsnap/integration/testkit/polltest"
 	"github.com/localsnap/localsnap/integration/testkit/testseed"
+	"github.com/localsnap/localsnap/integration/testkit/tier"
 )
 
 var modelSteps = flag.Int("model-steps", 300, "the number of random steps of TestModel")
@@ -64,6 +65,7 @@ type model struct {
 
 // TestModel checks that each claim keeps its own bytes, in whichever order its relatives are created and deleted.
 func TestModel(t *testing.T) {
+	tier.Full(t)
 	t.Parallel()
 	m := &model{
 		provisioner: newProvisioner(t, clusterWithHooks(t), "k8s"), random: testseed.Rand(t, 0),

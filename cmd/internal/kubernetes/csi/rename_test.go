@@ -9,6 +9,7 @@ import (
 	"github.com/localsnap/localsnap/api/client"
 	"github.com/localsnap/localsnap/cmd/internal/apitest"
 	"github.com/localsnap/localsnap/cmd/internal/disk"
+	"github.com/localsnap/localsnap/integration/testkit/tier"
 )
 
 // oneDisk is a machine that can only list its disk.
@@ -23,6 +24,7 @@ func (m oneDisk) Disks() ([]disk.Disk, error) { return []disk.Disk{m.disk}, nil 
 
 // A volume that was attached under the node's host name stays that node's, and is fenced by either ID.
 func TestRenamedNode(t *testing.T) {
+	tier.Full(t)
 	t.Parallel()
 	api, _ := apitest.Cluster(t)
 	p, ctx := newProvisioner(t, api, "renamed"), t.Context()

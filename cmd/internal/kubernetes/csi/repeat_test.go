@@ -10,6 +10,7 @@ import (
 
 	"github.com/localsnap/localsnap/api/client"
 	"github.com/localsnap/localsnap/cmd/internal/apitest"
+	"github.com/localsnap/localsnap/integration/testkit/tier"
 )
 
 func TestCallsAreIdempotentAfterWrites(t *testing.T) {
@@ -40,6 +41,7 @@ func TestCallsAreIdempotentAfterWrites(t *testing.T) {
 
 // A driver of version 0.12.0 was interrupted after Clone, and its retries fail because the source is in use.
 func TestUpgradedDriverCompletesAClone(t *testing.T) {
+	tier.Full(t)
 	t.Parallel()
 	api, _ := apitest.Cluster(t)
 	p, ctx := newProvisioner(t, api, "k8s"), t.Context()

@@ -10,12 +10,14 @@ import (
 	"github.com/localsnap/localsnap/chunkserver/nbd"
 	"github.com/localsnap/localsnap/cmd/internal/apitest"
 	"github.com/localsnap/localsnap/cmd/internal/disk"
+	"github.com/localsnap/localsnap/integration/testkit/tier"
 )
 
 func (m oneDisk) Disk(string) (disk.Disk, error) { return m.disk, nil }
 
 // A virtual machine migrates from a over b to c. It may return to either, until the volume is unpublished.
 func TestPermitsFollowGuest(t *testing.T) {
+	tier.Full(t)
 	t.Parallel()
 	api, gateway := apitest.Cluster(t)
 	p, ctx := newProvisioner(t, api, "guests"), t.Context()

@@ -7,10 +7,12 @@ import (
 
 	"github.com/localsnap/localsnap/cmd/internal/apitest"
 	"github.com/localsnap/localsnap/integration/testkit/polltest"
+	"github.com/localsnap/localsnap/integration/testkit/tier"
 )
 
 // Only a class with exactSize gets sizes that are not whole GiB. Its clones and expansions do too.
 func TestExactSize(t *testing.T) {
+	tier.Full(t)
 	t.Parallel()
 	api, _ := apitest.Cluster(t)
 	p := newProvisioner(t, api, "exact")

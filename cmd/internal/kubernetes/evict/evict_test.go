@@ -18,11 +18,13 @@ import (
 	"github.com/localsnap/localsnap/cluster/lease"
 	"github.com/localsnap/localsnap/cmd/internal/apitest"
 	"github.com/localsnap/localsnap/cmd/internal/kubernetes/csi"
+	"github.com/localsnap/localsnap/integration/testkit/tier"
 )
 
 // TestEvictor runs the tests that can share a cluster. In them, a reservation that no gateway has
 // attached stands for one whose lease has expired.
 func TestEvictor(t *testing.T) {
+	tier.Full(t)
 	t.Parallel()
 	api, _ := apitest.Cluster(t)
 	for name, test := range map[string]func(*testing.T, *client.Client){

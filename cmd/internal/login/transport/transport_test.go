@@ -19,6 +19,7 @@ import (
 
 	"github.com/localsnap/localsnap/api/client"
 	"github.com/localsnap/localsnap/api/tunnel"
+	"github.com/localsnap/localsnap/integration/testkit/tier"
 )
 
 // A site is an HTTPS server, whose certificate also names example.com.
@@ -122,6 +123,7 @@ func TestServerIsVerifiedThroughProxy(t *testing.T) {
 }
 
 func TestFailedProxyIsBypassed(t *testing.T) {
+	tier.Full(t)
 	s := newSite(t)
 	refusing := httptest.NewServer(connecting(s.Listener.Addr(), new(atomic.Int32)))
 	defer refusing.Close()
@@ -190,6 +192,7 @@ func TestAuthoritiesAreReadAgain(t *testing.T) {
 
 // The client can then try its next server.
 func TestSilentServerFailsTheDial(t *testing.T) {
+	tier.Full(t)
 	silent, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
 		t.Fatal(err)
@@ -203,6 +206,7 @@ func TestSilentServerFailsTheDial(t *testing.T) {
 }
 
 func TestSilentServerIsSkipped(t *testing.T) {
+	tier.Full(t)
 	silent, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
 		t.Fatal(err)

@@ -8,10 +8,13 @@ import (
 	"testing"
 
 	"github.com/google/uuid"
+
+	"github.com/localsnap/localsnap/integration/testkit/tier"
 )
 
 // Debian's mke2fs.conf selects the page size. Here, 2048 stands for that of another machine.
 func TestFormatIgnoresDefaultBlockSize(t *testing.T) {
+	tier.Full(t)
 	dir := t.TempDir()
 	config, image := filepath.Join(dir, "mke2fs.conf"), filepath.Join(dir, "image")
 	const types = "[fs_types]\next4 = {\nfeatures = extent\n}\nlargefile = {\nblocksize = 2048\n}\n"

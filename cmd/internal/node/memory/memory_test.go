@@ -13,6 +13,7 @@ import (
 
 	"github.com/localsnap/localsnap/chunkserver/buffer"
 	"github.com/localsnap/localsnap/integration/testkit/testneed"
+	"github.com/localsnap/localsnap/integration/testkit/tier"
 )
 
 func TestGovernor(t *testing.T) {
@@ -74,6 +75,7 @@ func TestWatchReadsMeminfo(t *testing.T) {
 }
 
 func TestLockProgram(t *testing.T) {
+	tier.Full(t)
 	err := LockProgram()
 	if errors.Is(err, unix.ENOMEM) || errors.Is(err, unix.EPERM) {
 		testneed.Missing(t, "a higher RLIMIT_MEMLOCK")

@@ -17,6 +17,7 @@ import (
 	"github.com/localsnap/localsnap/cluster/address"
 	"github.com/localsnap/localsnap/integration/testkit/polltest"
 	"github.com/localsnap/localsnap/integration/testkit/testneed"
+	"github.com/localsnap/localsnap/integration/testkit/tier"
 	"github.com/localsnap/localsnap/internal/hosts"
 )
 
@@ -168,6 +169,7 @@ func TestRefusedConnectionIsClosed(t *testing.T) {
 
 // Only acknowledged data shows that the node is connected to the main network.
 func TestUnacknowledgedDataIsNoDelivery(t *testing.T) {
+	tier.Full(t)
 	l := listenAt(t, config(t, 2).Address)
 	defer l.Close()
 	dialer := net.Dialer{LocalAddr: &net.TCPAddr{IP: loopback(1).AsSlice()}}

@@ -12,6 +12,7 @@ import (
 	"github.com/google/go-cmp/cmp"
 
 	"github.com/localsnap/localsnap/chunkserver/inventory"
+	"github.com/localsnap/localsnap/integration/testkit/tier"
 )
 
 // healthAfter returns the health of a drive after hourly outputs, which are given without its serial number.
@@ -138,6 +139,7 @@ esac
 `
 
 func TestCollect(t *testing.T) {
+	tier.Full(t)
 	dir := t.TempDir()
 	if err := os.WriteFile(filepath.Join(dir, "smartctl"), []byte(standIn), 0o755); err != nil {
 		t.Fatal(err)

@@ -12,6 +12,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/localsnap/localsnap/integration/testkit/testneed"
+	"github.com/localsnap/localsnap/integration/testkit/tier"
 )
 
 const fileSize = 16 << 10
@@ -65,6 +66,7 @@ func stored(t *testing.T, path string) (size int64) {
 
 func mountTmpfs(t *testing.T, path, options string) string {
 	t.Helper()
+	tier.Full(t)
 	if err := unix.Mount("tmpfs", path, "tmpfs", 0, options); err != nil {
 		testneed.Missing(t, "the right to mount a tmpfs")
 	}

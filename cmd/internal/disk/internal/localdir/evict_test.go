@@ -13,6 +13,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/localsnap/localsnap/integration/testkit/testseed"
+	"github.com/localsnap/localsnap/integration/testkit/tier"
 )
 
 func TestEvictsLeastRecentlyUsed(t *testing.T) {
@@ -39,6 +40,7 @@ func TestEvictsLeastRecentlyUsed(t *testing.T) {
 }
 
 func TestLimitAfterChanges(t *testing.T) {
+	tier.Full(t)
 	for name, change := range map[string]func(d *Dir) error{
 		"lower limit":    func(d *Dir) error { d.limit /= 4; return nil },
 		"deleted ledger": func(d *Dir) error { return removeAt(d.own, ledgerName) },
@@ -200,6 +202,7 @@ func runWriter(path string) {
 }
 
 func TestLimitWithKilledProcesses(t *testing.T) {
+	tier.Full(t)
 	path, random := t.TempDir(), testseed.Rand(t, 0)
 	d := open(t, path, writersLimit)
 	ledger, err := d.openLedger()

@@ -10,6 +10,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/localsnap/localsnap/integration/testkit/testneed"
+	"github.com/localsnap/localsnap/integration/testkit/tier"
 )
 
 func TestFailsInterruptedSends(t *testing.T) {
@@ -63,6 +64,7 @@ func TestSendBufferHoldsFullQueue(t *testing.T) {
 
 // fillSendBuffer writes the full queue of a small machine to a non-blocking socket, a page at a time as the driver does.
 func fillSendBuffer(t *testing.T, fd int) {
+	tier.Full(t)
 	_ = unix.SetsockoptInt(fd, unix.IPPROTO_TCP, unix.TCP_NOTSENT_LOWAT, 16<<10) // like the sysctl; fails for a Unix socket
 	err := enlargeSendBuffer(fd)
 	if errors.Is(err, errSmallBuffer) {

@@ -9,6 +9,7 @@ import (
 	"github.com/localsnap/localsnap/chunkserver/buffer"
 	"github.com/localsnap/localsnap/chunkserver/nbd"
 	"github.com/localsnap/localsnap/integration/testkit/testseed"
+	"github.com/localsnap/localsnap/integration/testkit/tier"
 )
 
 const (
@@ -41,6 +42,7 @@ func readFiles(t *testing.T, v *volume, c client, offset, length int64) time.Dur
 }
 
 func TestDenseReadsShareRoundTrips(t *testing.T) {
+	tier.Full(t)
 	const size, roundTrip = 32 * mib, 25 * time.Millisecond
 
 	synctest.Test(t, func(t *testing.T) {
@@ -55,6 +57,7 @@ func TestDenseReadsShareRoundTrips(t *testing.T) {
 
 // On a near link, a database's reads are too far apart to pay for the blocks between them.
 func TestScatteredReadsFetchLittle(t *testing.T) {
+	tier.Full(t)
 	const size, reads = 144 * mib, 400
 
 	synctest.Test(t, func(t *testing.T) {
@@ -71,6 +74,7 @@ func TestScatteredReadsFetchLittle(t *testing.T) {
 }
 
 func TestKernelsReadAheadIsNotDuplicated(t *testing.T) {
+	tier.Full(t)
 	const size = 64 * mib
 
 	synctest.Test(t, func(t *testing.T) {

@@ -11,6 +11,8 @@ import (
 	"time"
 
 	"golang.org/x/sys/unix"
+
+	"github.com/localsnap/localsnap/integration/testkit/tier"
 )
 
 const roundTrip = 25 * time.Millisecond
@@ -208,6 +210,7 @@ func TestWrongReplay(t *testing.T) {
 
 // TestLinks checks that a cold scan fills each link, and that its prefetches delay another read only briefly.
 func TestLinks(t *testing.T) {
+	tier.Full(t)
 	const units = 240
 	for _, rate := range []float64{10e6, 100e6, 1e9, 10e9} {
 		for _, trip := range []time.Duration{500 * time.Microsecond, roundTrip, 4 * roundTrip} {
@@ -237,6 +240,7 @@ func TestLinks(t *testing.T) {
 }
 
 func TestMemoryAndListAreBounded(t *testing.T) {
+	tier.Full(t)
 	r := newRunner(t, 1<<30)
 	c := r.open()
 	c.loads = maxLoads // so that no load starts

@@ -14,13 +14,18 @@ import (
 
 	"github.com/localsnap/localsnap/integration/testkit/testneed"
 	"github.com/localsnap/localsnap/integration/testkit/testseed"
+	"github.com/localsnap/localsnap/integration/testkit/tier"
 )
 
 const modelUnits = 16
 
-func TestModel(t *testing.T) { playModel(t, newRunner(t, 0), func(*rand.Rand) {}) }
+func TestModel(t *testing.T) {
+	tier.Full(t)
+	playModel(t, newRunner(t, 0), func(*rand.Rand) {})
+}
 
 func TestModelOnFullDrive(t *testing.T) {
+	tier.Full(t)
 	r := newRunner(t, 0)
 	if err := unix.Mount("tmpfs", r.path, "tmpfs", 0, "size=6m"); err != nil {
 		testneed.Missing(t, "the right to mount a tmpfs")
