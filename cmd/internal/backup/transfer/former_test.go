@@ -24,7 +24,7 @@ func TestFormerUsers(t *testing.T) {
 		name string
 		run  func(t *testing.T, a, b *machine, user, dir string)
 	}{
-		{"lost", testLostClusterOfFormerUser}, {"only", testOnlyTenantIsPurged}, {"guest", testFormerGuest}, {"during", testPurgeDuringRestore},
+		{"limited", testStandbyEndsFormerQuota}, {"lost", testLostClusterOfFormerUser}, {"only", testOnlyTenantIsPurged}, {"guest", testFormerGuest}, {"during", testPurgeDuringRestore},
 		{"away", testPurgeBeforeTheWayBack}, {"forgotten", testForgottenPurge},
 	} {
 		at := new(placetest.Memory)
@@ -48,6 +48,21 @@ func (s *site) wantOwner(owner string, files ...string) {
 			s.t.Fatalf("%s belongs to %s, want %s", file, got, owner)
 		}
 	}
+}
+
+func testStandbyEndsFormerQuota(t *testing.T, a, b *machine, user, dir string) {
+	db, follow := dir+"/db", RestoreAllOptions{Follow: true, From: a.clusterID()}
+	a.must(a.API.SetQuota(t.Context(), client.SetQuotaRequest{For: user, Size: 5}))
+	a.backUp("/")
+	b.restore(follow, map[string]Outcome{db: Restored})
+
+	a.purge(user)
+	a.backUp("/")
+	b.restore(follow, map[string]Outcome{db: Skipped})
+	if size := b.quota(user); size != 0 {
+		t.Errorf("the next user has a quota of %d bytes", size)
+	}
+	b.destroy(b.info(db), true)
 }
 
 // The catalog of another directory records the purge. The new cluster has never known the user.
@@ -128,6 +143,7 @@ func testPurgeDuringRestore(t *testing.T, a, b *machine, user, dir string) {
 		if r.URL.Query().Get("Action") == "ListQuotas" {
 			b.intercept.Store(nil)
 			b.purge(user)
+			b.must(b.API.CreateDir(t.Context(), client.CreateDirRequest{User: user, File: dir}))
 		}
 		return next.RoundTrip(r)
 	}

@@ -92,6 +92,24 @@ func (job *clusterRestore) isFormersVolume(t *tree, f client.FileInfo) bool {
 	return (isCopy || job.replaced(t, f)) && job.purgedElsewhere(f.User) && job.freed.isFormer(f.User, micros(since))
 }
 
+// endedQuotas returns an entry without limits for each of this cluster's quotas that a purge has removed at the source.
+func (job *clusterRestore) endedQuotas(have []client.Quota) (ended []quotaEntry) {
+	if !job.Follow || job.Directory != "/" {
+		return nil
+	}
+
+	cataloged := make(map[string]bool)
+	for _, q := range job.catalog.Quotas {
+		cataloged[q.User] = true
+	}
+	for _, q := range have {
+		if !cataloged[q.User] && job.purgedElsewhere(q.User) && job.catalog.listsAllAfter(job.freed[q.User], q.User) {
+			ended = append(ended, quotaEntry{User: q.User})
+		}
+	}
+	return ended
+}
+
 // disown gives a volume or directory to root.
 func (job *clusterRestore) disown(ctx context.Context, t *tree, f client.FileInfo) error {
 	chown := func() error {

@@ -282,7 +282,7 @@ func (job *clusterRestore) restoreQuotas(ctx context.Context) error {
 	for _, q := range found.Quotas {
 		have[q.User] = q
 	}
-	for _, want := range job.catalog.Quotas {
+	for _, want := range slices.Concat(job.catalog.Quotas, job.endedQuotas(found.Quotas)) {
 		q, used := have[want.User], want.MaxUsed>>30
 		if job.serving[want.User] || !job.Follow && (q.MaxSize != 0 || q.MaxUsed != 0) {
 			continue

@@ -158,6 +158,8 @@ func obstacleOf(f client.FileInfo) string {
 		return "is deleted; first run: " + restore
 	case f.Deleting:
 		return "is deleted, and remains only for its snapshots or clones, which need no claim of it; to undo that deletion, first run: " + restore
+	case f.Restored != nil && f.Restored.SourceDeleted:
+		return "is on standby, and deleted at the source; to use it anyway, first run: localsnap backup failover --include-deleted " + quote.Argument(f.File)
 	case f.Restored != nil && f.Restored.State == client.Standby && (f.Mark == "" || f.Restored.Time != 0):
 		return "is on standby; first run: localsnap backup failover"
 	case f.Mark == client.Restoring:

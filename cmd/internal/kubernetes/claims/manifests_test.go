@@ -70,6 +70,7 @@ func TestSelection(t *testing.T) {
 		volume("/RecycleBin/gone-7", "gone/db"),
 		{File: "/k/kept", User: "kubernetes", Label: "kept/db", Deleting: true},
 		{File: "/k/standby", User: "kubernetes", Label: "standby/db", Restored: &client.Restored{State: client.Standby, Time: 1}},
+		{File: "/k/left", User: "kubernetes", Label: "left/db", Restored: &client.Restored{State: client.Standby, Time: 1, SourceDeleted: true}},
 		{File: "/k/half", User: "kubernetes", Label: "half/db", Mark: client.Restoring, Restored: &client.Restored{State: client.Standby}},
 		{File: "/k/earlier", User: "kubernetes", Label: "web/files", Deleting: true},
 		{File: "/eve", User: "eve", Label: "web/files"},
@@ -90,6 +91,7 @@ func TestSelection(t *testing.T) {
 		{Selection{Namespaces: []string{"web"}}, []string{"/k/web"}, []string{"/k/earlier was an earlier volume of claim web/files"}},
 		{Selection{Paths: []string{"/k", "/k/earlier"}}, nil, []string{"localsnap volume restore /k/earlier"}},
 		{Selection{Namespaces: []string{"standby"}}, nil, []string{"localsnap backup failover"}},
+		{Selection{Namespaces: []string{"left"}}, nil, []string{"localsnap backup failover --include-deleted /k/left"}},
 		{Selection{Namespaces: []string{"half"}}, nil, []string{"localsnap backup restore"}},
 		{Selection{Paths: []string{"/eve", "/k/none"}}, nil, []string{"--user eve", "/k/none records no claim"}},
 	} {
