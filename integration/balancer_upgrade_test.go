@@ -14,13 +14,13 @@ import (
 	"github.com/localsnap/localsnap/integration/internal/balancer"
 )
 
-// An upgrade replaces the balancer's file last, so the files of 0.13.0 must work with today's servers. Behind that
+// An upgrade replaces the balancer's file last, so the files of 0.14.0 must work with today's servers. Behind that
 // haproxy.cfg, a client that never retries still notices no dead leader.
 func TestBalancerFilesOfTheLastRelease(t *testing.T) {
 	need(t, "curl")
 	eachBalancer(t, func(t *testing.T, kind balancer.Kind) {
 		ctx, r := testContext(t, 2*time.Minute), startRoles(t)
-		setup := balancer.Setup{Kind: kind, Deploy: "testdata/balancers-0.13.0", Listen: r.address(45)}
+		setup := balancer.Setup{Kind: kind, Deploy: "testdata/balancers-0.14.0", Listen: r.address(45)}
 		for i := range r.servers {
 			r.awaitServer(i)
 			setup.Servers = append(setup.Servers, r.address(i))

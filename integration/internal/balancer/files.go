@@ -58,9 +58,6 @@ var certificateGuard = regexp.MustCompile(`\.elif defined\(LOCALSNAP_CA\)\n *\.a
 
 func (w writer) haproxy() {
 	text := w.read("haproxy.cfg")
-	if !strings.Contains(text, "LOCALSNAP_CA") {
-		text = w.addTLS(text)
-	}
 	if w.Certificate == "" { // the test's clients speak plain HTTP, even to servers with TLS
 		text = certificateGuard.ReplaceAllString(text, "")
 	}
@@ -76,17 +73,6 @@ func (w writer) haproxy() {
 	w.write("haproxy.cfg", text)
 	w.write("haproxy-400.http", w.read("haproxy-400.http"))
 	w.write("cluster.cfg", w.haproxySettings())
-}
-
-// addTLS edits a haproxy.cfg before 0.12.0, which has no variables for TLS.
-func (w writer) addTLS(text string) string {
-	if w.CA != "" {
-		text = w.replace(text, `default-server`, "$0 ssl verify required ca-file "+w.CA)
-	}
-	if w.Certificate != "" {
-		text = w.replace(text, `bind ".*`, "$0 ssl crt "+w.Certificate)
-	}
-	return text
 }
 
 // haproxySettings returns the file that sets the variables of haproxy.cfg.
@@ -201,12 +187,10 @@ func (w writer) caddy() {
 	w.write("Caddyfile", strings.Replace(text, globalBlock, globalBlock+fmt.Sprintf(caddyOptions, admin, host), 1))
 }
 
-// caddyfile returns the name of the file for the installed Caddy. Releases before 0.12.0 have only one.
+// caddyfile returns the name of the file for the installed Caddy.
 func (w writer) caddyfile() string {
-	const older = "Caddyfile-2.6"
-	_, err := os.Stat(filepath.Join(w.Deploy, older))
-	if err == nil && !Caddy.RepeatsBodies(w.t) {
-		return older
+	if !Caddy.RepeatsBodies(w.t) {
+		return "Caddyfile-2.6"
 	}
 	return "Caddyfile"
 }
