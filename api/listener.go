@@ -7,13 +7,14 @@ import (
 	"strings"
 
 	"github.com/localsnap/localsnap/api/tunnel"
+	"github.com/localsnap/localsnap/internal/hangup"
 )
 
 // A tunnelListener accepts connections on which TLS will run, and which may become tunnels.
 type tunnelListener struct{ net.Listener }
 
 func (l tunnelListener) Accept() (net.Conn, error) {
-	conn, err := l.Listener.Accept()
+	conn, err := hangup.AcceptWaiting(l.Listener)
 	if err != nil {
 		return nil, err
 	}

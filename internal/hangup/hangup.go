@@ -28,3 +28,18 @@ func Received(conn net.Conn) bool {
 	})
 	return failed != nil || err == nil && n > 0 // Control fails if our end is closed
 }
+
+// AcceptWaiting returns the next connection whose client is still waiting, and closes those before it. It is for
+// listeners with TLS, whose clients cannot complete a handshake after a hangup.
+//
+// While a server lacks CPU time, its clients time out and dial again. Their abandoned connections pile up in the
+// kernel, and a handshake for each would take the time that the waiting clients need.
+func AcceptWaiting(l net.Listener) (net.Conn, error) {
+	for {
+		conn, err := l.Accept()
+		if err != nil || !Received(conn) {
+			return conn, err
+		}
+		conn.Close()
+	}
+}

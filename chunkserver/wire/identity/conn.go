@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/localsnap/localsnap/chunkserver/turn"
+	"github.com/localsnap/localsnap/internal/hangup"
 )
 
 const (
@@ -36,7 +37,7 @@ type listener struct {
 
 func (l *listener) Accept() (net.Conn, error) {
 	for {
-		c, err := l.Listener.Accept()
+		c, err := hangup.AcceptWaiting(l.Listener)
 		if err != nil {
 			return nil, err
 		}
