@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"io"
 	"log/slog"
 	"net/http"
 	"regexp"
@@ -117,6 +118,22 @@ func admit(r *http.Request) error {
 	return checkOrigin(r)
 }
 
+// discardBody reads the rest of a body that the server refuses or ignores. If the server closed a connection with
+// unread data, the kernel would reset it, and the sender could lose the reply. A sender that waits for permission
+// to send its body gets the reply instead.
+func discardBody(w http.ResponseWriter, r *http.Request) {
+	awaitsPermission := r.ContentLength > 0 && r.Header.Get("Expect") != ""
+	if r.ContentLength == 0 || awaitsPermission {
+		return
+	}
+
+	connection := http.NewResponseController(w)
+	_ = connection.SetReadDeadline(time.Now().Add(slack)) // a request within this process has no connection
+	if _, err := io.Copy(io.Discard, r.Body); err == nil {
+		_ = connection.SetReadDeadline(time.Time{}) // net/http now reads only to notice a hangup
+	}
+}
+
 // serve handles one API request.
 func (s *service) serve(w http.ResponseWriter, r *http.Request, c call) {
 	s.metrics.inFlight.Inc()
@@ -131,6 +148,7 @@ func (s *service) serve(w http.ResponseWriter, r *http.Request, c call) {
 	p := &pendingRequest{call: c, original: r, id: id, arrived: s.now(), forwarded: forwarded, uncertain: balancerRepeats}
 	var malformed, unidentified, badKey error
 	p.Request, malformed = c.decode(p.arrived)
+	discardBody(w, r)
 	p.who, unidentified = s.callerOf(r)
 	p.copy, badKey = s.copyOf(r, p.Action, forwarded)
 
