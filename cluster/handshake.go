@@ -78,7 +78,8 @@ type Health struct {
 	// MissingFile names a file that was deleted while the server runs, and that it needs for its next start.
 	MissingFile string `json:",omitempty"`
 
-	Memory uint64 `json:",omitempty"` // see Config
+	Memory      uint64 `json:",omitempty"` // see Config
+	ForeignJoin string `json:",omitempty"` // see Node.SetForeignJoin
 }
 
 // handshakeLayer is the raft.StreamLayer: a stream whose connections start with a handshake.
@@ -325,8 +326,15 @@ func (n *Node) health() Health {
 	if missing := n.missingFile.Load(); missing != nil {
 		h.MissingFile = *missing
 	}
+	if address := n.foreignJoin.Load(); address != nil {
+		h.ForeignJoin = *address
+	}
 	return h
 }
+
+// SetForeignJoin records for [Health] that the member was told to join a server of another cluster, at an API address.
+// An empty address withdraws that.
+func (n *Node) SetForeignJoin(address string) { n.foreignJoin.Store(&address) }
 
 // send writes one handshake message.
 func send(w io.Writer, message any) error {

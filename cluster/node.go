@@ -70,7 +70,7 @@
 //   - A corrupt log entry stops the member in the same way, before the entry is applied or
 //     replicated (see mark.go).
 //   - A leader whose write hangs resigns long before that write fails, once a quorum without it has waited
-//     for five election timeouts (stall.go). It continues as a follower if the write ends in time.
+//     for two seconds (stall.go). It continues as a follower if the write ends in time.
 //   - All members have the same state after the same entry. They compare their recent commands and
 //     digests of their states, and one that differs from the majority stops permanently (compare.go).
 //   - A committed entry is never revoked. If the other members have lost one, a member that has it
@@ -167,6 +167,7 @@ type Node struct {
 	strangers sync.Map      // Raft address -> the ID of another cluster, if the last dial has reached one there
 
 	missingFile atomic.Pointer[string] // see Health
+	foreignJoin atomic.Pointer[string] // see Health
 	serves      atomic.Bool            // see Serves
 
 	mu         sync.Mutex

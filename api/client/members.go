@@ -79,6 +79,8 @@ type Server struct {
 	Damage *ServerDamage `json:",omitempty"`
 	// Stranger is the ID of another cluster whose server responds at this server's address.
 	Stranger string `json:",omitempty"`
+	// ForeignJoin is an address that the server was told to join, and at which a server of another cluster responds.
+	ForeignJoin string `json:",omitempty"`
 	// MissingFile names a file that was deleted while the server runs, and that it needs for its next start.
 	MissingFile string `json:",omitempty"`
 	// Memory is the memory of its machine or its cgroup in bytes, if it is Connected and knows that.

@@ -228,6 +228,8 @@ func faults() []fault {
 			c := &e.Fleet.Chunkservers[1]
 			c.Forgetful, c.ForgetfulDrive, c.JournalDevice = true, true, "nvme0n1"
 		}, []string{"problem: chunkserver 2 (c2) has lost acknowledged writes"}},
+		{"a server was told to join another cluster", func(e *Evidence) { e.Servers.Servers[1].ForeignJoin = "m9:5555" },
+			[]string{"warning: server s2 (m2) was told to join m9:5555, which belongs to another cluster"}},
 		{"files are deleted", func(e *Evidence) {
 			e.Fleet.Chunkservers[1].MissingFile, e.Servers.Servers[1].MissingFile = "slots", "/raft.db"
 		},

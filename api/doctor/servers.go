@@ -22,9 +22,11 @@ func checkServers(e *examination) {
 		if s.Connected {
 			e.sound(serverKey(s), serverKey(s)+" is back")
 			checkFollower(e, s, n)
+			checkJoin(e, s)
 			continue
 		}
 		e.unknown(key("follower", s.ID))
+		e.unknown(key("join", s.ID))
 		if s.Stranger != "" {
 			e.add(e.displacedServer(s))
 			continue
@@ -56,6 +58,26 @@ func (e *examination) displacedServer(s client.Server) Finding {
 		Why:     "Its machine was probably rebuilt, and has created a cluster instead of joining this one. Commands and load balancers that reach it act on that other cluster. " + MayFail(e.Servers.MayFail),
 		Actions: steps(at.pause(), removeServer(s.ID), at.hand("save any volumes of the other cluster, and then enroll the machine with localsnap node join").in(Lost)),
 	}
+}
+
+// checkJoin reports a connected server that was told to join another cluster than its own.
+func checkJoin(e *examination, s client.Server) {
+	k := key("join", s.ID)
+	if s.ForeignJoin == "" {
+		e.sound(k, serverKey(s)+" no longer finds another cluster among the servers to join")
+		return
+	}
+
+	at := e.atServer(s)
+	e.add(Finding{
+		Key: k, Severity: Warning, Title: serverKey(s) + " was told to join another cluster",
+		What: fmt.Sprintf("%s was told to join %s, which belongs to another cluster", serverName(s), s.ForeignJoin),
+		Why:  "The server has probably created this cluster by mistake. It stays here, because only a server with an empty directory can join.",
+		Actions: steps(
+			at.hand("to join the other cluster, save the volumes of this one, stop the server, and start it with an empty directory"),
+			at.hand("to keep this cluster, remove that address from --join, or from --servers on a node, and restart the server"),
+		),
+	})
 }
 
 func serverName(s client.Server) string { return fmt.Sprintf("server %s (%s)", s.ID, s.Address) }

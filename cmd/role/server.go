@@ -349,6 +349,7 @@ func (s *Server) serveOnce(ctx context.Context) error {
 		}
 		return err
 	})
+	g.Go(func() error { s.watchJoin(ctx); return nil })
 	g.Go(func() error { s.expectMembers(ctx); return nil })
 	g.Go(func() error { watchFiles(ctx, s.node); return nil })
 	g.Go(func() error { s.finishStartup(ctx); return nil })
