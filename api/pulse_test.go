@@ -13,11 +13,13 @@ import (
 	"strings"
 	"sync"
 	"sync/atomic"
+	"syscall"
 	"testing"
 	"testing/synctest"
 	"time"
 
 	"github.com/localsnap/localsnap/api/client"
+	"github.com/localsnap/localsnap/api/internal/apierror"
 	"github.com/localsnap/localsnap/api/internal/pulse"
 	"github.com/localsnap/localsnap/chunkserver/wire/identity"
 	"github.com/localsnap/localsnap/cluster"
@@ -34,7 +36,7 @@ type trio struct {
 	addresses []string
 
 	mu    sync.Mutex
-	cuts  map[[2]int]bool       // by the numbers of the dialing server and of its target
+	cuts  map[[2]int]error      // the errors of dials, by the numbers of the dialing server and of its target
 	conns map[[2]int][]net.Conn // likewise
 	do    func(context.Context, fsm.Command) (any, error)
 }
@@ -64,7 +66,7 @@ func (m trioMember) Do(ctx context.Context, c fsm.Command) (any, error) {
 }
 
 func newTrio(t *testing.T, format uint64) *trio {
-	c := &trio{t: t, world: newWorldOfFormat(t, format, func(*fsm.Settings) {}), cuts: map[[2]int]bool{}, conns: map[[2]int][]net.Conn{}}
+	c := &trio{t: t, world: newWorldOfFormat(t, format, func(*fsm.Settings) {}), cuts: map[[2]int]error{}, conns: map[[2]int][]net.Conn{}}
 	c.do = c.world.Do
 	listeners := []net.Listener{memnet.Listen(), memnet.Listen(), memnet.Listen()}
 	for _, l := range listeners {
@@ -89,8 +91,8 @@ func (c *trio) dial(ctx context.Context, from int, address string) (net.Conn, er
 	link := [2]int{from, slices.Index(c.addresses, address)}
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	if c.cuts[link] {
-		return nil, &net.OpError{Op: "dial", Err: io.ErrClosedPipe}
+	if err := c.cuts[link]; err != nil {
+		return nil, &net.OpError{Op: "dial", Err: err}
 	}
 
 	conn, err := memnet.Dial(ctx, address)
@@ -101,11 +103,14 @@ func (c *trio) dial(ctx context.Context, from int, address string) (net.Conn, er
 }
 
 // cut keeps one server from reaching the API of others, until heal.
-func (c *trio) cut(from int, targets ...int) {
+func (c *trio) cut(from int, targets ...int) { c.cutWith(syscall.ECONNREFUSED, from, targets...) }
+
+// cutWith is like cut, with the error of each dial.
+func (c *trio) cutWith(err error, from int, targets ...int) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	for _, to := range targets {
-		c.cuts[[2]int{from, to}] = true
+		c.cuts[[2]int{from, to}] = err
 		for _, conn := range c.conns[[2]int{from, to}] {
 			conn.Close()
 		}
@@ -209,6 +214,32 @@ func TestLeaderWithABlockedPortIsNamed(t *testing.T) {
 		c.cut(2, 0)
 		expect(t, exchange(c.connect(1), makeDir, stamped("a")...), client.Stopped, "check the firewall")
 	})
+}
+
+func TestSlowLeaderIsNotBlamedOnAFirewall(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		c := newTrio(t, fsm.Format)
+		c.cutWith(context.DeadlineExceeded, 1, 0)
+
+		reply := exchange(c.connect(1), makeDir)
+		expect(t, reply, client.Stopped, "check the CPU load")
+		if strings.Contains(reply, "firewall") {
+			t.Error(reply)
+		}
+	})
+}
+
+// A deposed leader hands back the requests that it is executing. Package cluster then returns the cause of their context.
+func TestCauseOfAHandBackIsNoFinalError(t *testing.T) {
+	t.Parallel()
+	ctx, cancel := context.WithCancelCause(t.Context())
+	cancel(errHandedBack)
+
+	err := fmt.Errorf("read: %w", context.Cause(ctx))
+	if code := apierror.From(err).Code; !handsBack(ctx, err) || code != client.Stopped {
+		t.Errorf("the request is handed back: %t; its code is %d", handsBack(ctx, err), code)
+	}
 }
 
 func TestIsolatedServerExplainsTheSecondCopy(t *testing.T) {

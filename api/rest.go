@@ -23,7 +23,7 @@ import (
 
 const (
 	restPath = "/api/"
-	// retryAfter is the number of seconds that a client should wait after status 503. An election takes about as long.
+	// retryAfter is the number of seconds that a client should wait after status 503.
 	retryAfter = "1"
 
 	jsonType = "application/json"

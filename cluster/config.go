@@ -42,9 +42,12 @@ type Config struct {
 	// stores. If nil, the member's entry in Servers is used, if it has one.
 	Locate func(id, raft string) Server
 
-	// Timeout is how long a follower waits for the leader before it starts an election, and how
-	// long a leader keeps its role without a quorum. Failover takes two to three times this. The
-	// default is 400 ms, which suits one data center.
+	// ElectionTimeout is how long a follower waits at least for the leader before it starts an election,
+	// and how long a leader keeps its role without a quorum. Failover usually takes one to three times
+	// this. The default is 1 s.
+	ElectionTimeout time.Duration
+	// Timeout is how long a member waits for another's reply to a poll. Its other waits and periods are
+	// multiples or fractions of this. The default is 400 ms, which suits one data center.
 	Timeout time.Duration
 	// DiskTimeout is how long one flush may take before the disk is considered failed. The default is
 	// 10 s. A leader resigns after five times Timeout, if the others can continue without it.
@@ -72,7 +75,7 @@ func (c *Config) Validate() error {
 		return errors.New("a cluster member needs a directory")
 	case c.Log == nil:
 		return errors.New("a cluster member needs a logger")
-	case c.Timeout < 0 || c.DiskTimeout < 0:
+	case c.ElectionTimeout < 0 || c.Timeout < 0 || c.DiskTimeout < 0:
 		return errors.New("a timeout of a cluster member is negative")
 	}
 	if _, ok := find(c.Servers, c.ID); !ok {
@@ -96,8 +99,11 @@ func (c *Config) Validate() error {
 
 // withDefaults returns c with defaults for its zero fields.
 func (c Config) withDefaults() Config {
+	if c.ElectionTimeout == 0 {
+		c.ElectionTimeout = timebudget.ElectionTimeout
+	}
 	if c.Timeout == 0 {
-		c.Timeout = timebudget.ElectionTimeout
+		c.Timeout = timebudget.MemberTimeout
 	}
 	if c.DiskTimeout == 0 {
 		c.DiskTimeout = 10 * time.Second
@@ -134,9 +140,9 @@ func (c Config) withDefaults() Config {
 func (c Config) raft(notify chan<- bool) *raft.Config {
 	conf := raft.DefaultConfig()
 	conf.LocalID = raft.ServerID(c.ID)
-	conf.HeartbeatTimeout = c.Timeout
-	conf.ElectionTimeout = c.Timeout
-	conf.LeaderLeaseTimeout = c.Timeout
+	conf.HeartbeatTimeout = c.ElectionTimeout
+	conf.ElectionTimeout = c.ElectionTimeout
+	conf.LeaderLeaseTimeout = c.ElectionTimeout
 	conf.SnapshotInterval = 30 * time.Second // how often Raft checks the log's length
 	conf.SnapshotThreshold = c.SnapshotAfter
 	conf.TrailingLogs = c.SnapshotAfter

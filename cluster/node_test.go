@@ -137,7 +137,7 @@ func TestPartitionedLeader(t *testing.T) {
 func TestPausedLeader(t *testing.T) {
 	virtual(t, func(t *testing.T) {
 		c := newTrio(t)
-		c.config[0].Timeout = patience // the pause: it does not notice that time passes
+		c.config[0].ElectionTimeout, c.config[0].Timeout = patience, patience // the pause: it does not notice that time passes
 		c.startAll()
 		paused := c.node[0]
 		c.until("a to lead", func() bool {
@@ -178,7 +178,7 @@ func TestContextEnds(t *testing.T) {
 	virtual(t, func(t *testing.T) {
 		c := newTrio(t)
 		for i := range c.config {
-			c.config[i].Timeout = 2 * time.Second // a leader without a majority waits so long
+			c.config[i].ElectionTimeout = 2 * time.Second // a leader without a majority waits so long
 		}
 		c.startAll()
 		leader := c.node[c.leader()]
@@ -309,7 +309,7 @@ func TestYield(t *testing.T) {
 func TestYieldOnSlowDisk(t *testing.T) {
 	virtual(t, func(t *testing.T) {
 		c, slow := newMembers(t, "a"), new(faulty)
-		c.config[0].Timeout = 20 * time.Millisecond
+		c.config[0].ElectionTimeout, c.config[0].Timeout = 20*time.Millisecond, 20*time.Millisecond
 		c.config[0].disk = func(d disk) disk { slow.disk = d; return slow }
 		c.startAll()
 		n := c.node[c.leader()]
@@ -336,7 +336,7 @@ func TestClose(t *testing.T) {
 		virtual(t, func(t *testing.T) {
 			c := newTrio(t)
 			for i := range c.config {
-				c.config[i].Timeout = 2 * time.Second // longer than the test waits, so no election starts by itself
+				c.config[i].ElectionTimeout = 2 * time.Second // longer than the test waits, so no election starts by itself
 			}
 			c.startAll()
 			c.stop(c.leader())

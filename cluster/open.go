@@ -83,7 +83,7 @@ func (n *Node) start() (err error) {
 	n.state.TimeCommands(n.machine.times.observe)
 	n.guards, err = raftguard.Start(raftguard.Config{
 		Raft: conf, Machine: n.config.machine(n.machine), Disk: raftDisk{n.disk}, Network: transport, Log: n.config.Log,
-		Snapshots: n.snapshots, ApplyPeriod: n.config.Timeout / 16,
+		Snapshots: n.snapshots, Timeout: n.config.Timeout, ApplyPeriod: n.config.Timeout / 16,
 	})
 	if err != nil {
 		transport.Close()

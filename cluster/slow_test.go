@@ -20,7 +20,7 @@ func (d delayedLog) StoreLogs(l []*raft.Log) error {
 	return d.disk.StoreLogs(l)
 }
 
-// Each write takes five election timeouts.
+// Each write takes two election timeouts.
 func TestSlowDisksCauseNoElection(t *testing.T) {
 	t.Parallel()
 	for slow := 1; slow <= 3; slow++ {

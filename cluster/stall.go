@@ -17,8 +17,8 @@ import (
 // show that: the leader writes some entries before it sends them, and the others' disks may have hung since they
 // acknowledged. So the leader asks the others to test their disks, for as long as its own write hangs.
 
-// stallTimeouts is the number of election timeouts for which a quorum without the leader waits for the leader's disk.
-const stallTimeouts = timebudget.StalledLeader / timebudget.ElectionTimeout
+// stallTimeouts times Config.Timeout is how long a quorum without the leader waits for the leader's disk.
+const stallTimeouts = timebudget.StalledLeader / timebudget.MemberTimeout
 
 // watchStalls resigns each term in which the disk stalls, until the member closes.
 func (n *Node) watchStalls() {

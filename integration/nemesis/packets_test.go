@@ -101,7 +101,7 @@ func (c *faultyCable) forward(from, to *os.File, quality *atomic.Pointer[cableQu
 	}
 }
 
-// cableQualities range from perfect to broken. The election timeout is 400 ms.
+// cableQualities range from perfect to broken. The election timeout is 1 s.
 var cableQualities = []cableQuality{
 	{}, {}, {0.01, 5 * time.Millisecond}, {0.05, 30 * time.Millisecond}, {0.2, 10 * time.Millisecond},
 	{0.02, 150 * time.Millisecond}, {0.1, 500 * time.Millisecond}, {1, 0},

@@ -7,8 +7,9 @@
 //  4. After [WriterLease] and a [LeaseReview], the leader fences the writers of the machine's gateway.
 //  5. [CommitTime] before the end of its [Request] time, a request stops waiting.
 //
-// TestOrder holds these relations. The leases and Patience protect data and healthy machines, so never shorten
-// them to make a request fit.
+// TestOrder holds these relations. They leave room for only one election, so a split vote can fail a request that
+// waits for a fence. The leases and Patience protect data and healthy machines, so never shorten them to make a
+// request fit.
 package timebudget
 
 import (
@@ -32,17 +33,21 @@ const (
 
 // The times in which the metadata servers notice a failure.
 const (
-	// ElectionTimeout is how long a follower waits for its leader.
-	ElectionTimeout = 400 * time.Millisecond
+	// ElectionTimeout is how long a follower waits for its leader, and a leader for its quorum. A busy machine can
+	// stall a process for most of a second, and that must not depose a leader.
+	ElectionTimeout = time.Second
 	// election is the usual longest time from the failure of a leader until another server leads.
 	election = 3 * ElectionTimeout
 	// StalledLeader is how long a quorum waits for the leader's disk before that leader gives way.
-	StalledLeader = 5 * ElectionTimeout
+	StalledLeader = 5 * MemberTimeout
+	// MemberTimeout is how long a server waits for a reply of another one, if it can repeat the question or do without
+	// the reply. The servers' other waits are multiples or fractions of it.
+	MemberTimeout = 400 * time.Millisecond
 
 	// PulsePeriod is the time between two questions of a server to the leader.
 	PulsePeriod = 250 * time.Millisecond
 	// PulseTimeout is how long a server may lack the leader's answers before it hands requests back to the load balancer.
-	PulseTimeout = 4 * PulsePeriod
+	PulseTimeout = 2*ElectionTimeout + PulsePeriod
 )
 
 // The times in which the leader notices the failure of a drive or a gateway.

@@ -11,20 +11,18 @@ import (
 func TestOrder(t *testing.T) {
 	const (
 		wait = Request - CommitTime
-		// A vote can split, so each recovery allows for a second election.
-		elections = 2 * election
-		// retry is the pause after which the leader repeats a purge or a fence that has failed.
+		// retry is the pause after which the leader repeats a purge that has failed.
 		retry = time.Second
 	)
 	for _, c := range []struct {
 		rule            string
 		shorter, longer time.Duration
 	}{
-		{"a purge resumes within a request", elections + Patience + DriveHeartbeat + retry, wait},
-		{"a dead gateway's writer is fenced within a request", elections + WriterLease + LeaseReview + retry, wait},
-		{"a purge resumes after a leader's disk has hung", StalledLeader + elections + Patience + retry, wait},
+		{"a purge resumes within a request", election + Patience + DriveHeartbeat + retry, wait},
+		{"a dead gateway's writer is fenced within a request", election + WriterLease + LeaseReview, wait},
+		{"a purge resumes after a leader's disk has hung", StalledLeader + election + Patience + retry, wait},
 		{"the fence finds copysets without the dead drives", Patience + DriveHeartbeat, WriterLease},
-		{"a live gateway keeps its leases during an election", elections + GatewayHeartbeat, WriterLease},
+		{"a live gateway keeps its leases during an election", election + GatewayHeartbeat, WriterLease},
 		{"a reader, which cannot be fenced, has the longer lease", WriterLease, ReaderLease},
 		{"a healthy gateway is never late", GatewayHeartbeat, LateGateway},
 		{"a dead gateway is late before its client counts as attached", LateGateway, Disconnect},

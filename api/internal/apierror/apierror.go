@@ -75,7 +75,7 @@ func From(err error) *client.Error {
 		}
 	case errors.Is(err, cluster.ErrBusy):
 		return New(client.Stopped, "%v; %s", cluster.ErrBusy, noEffectText)
-	case IsInterruption(err):
+	case IsInterruption(err), errors.Is(err, cluster.ErrNotLeader):
 		return New(client.Stopped, "the request timed out or the leader changed; it may have taken effect, and it is safe to retry")
 	}
 	return &client.Error{Code: client.Internal}

@@ -41,6 +41,7 @@ func TestFrom(t *testing.T) {
 		"an unknown end":    {fmt.Errorf("%w: lost", cluster.ErrUnknown), client.Stopped, perhaps},
 		"a slow gateway":    {fmt.Errorf("%w: %w", cluster.ErrBusy, context.DeadlineExceeded), client.Stopped, "this attempt had no effect"},
 		"too late":          {fmt.Errorf("read: %w", context.DeadlineExceeded), client.Stopped, perhaps},
+		"a lost term":       {fmt.Errorf("read: %w", cluster.ErrNotLeader), client.Stopped, perhaps},
 		"canceled":          {context.Canceled, client.Stopped, perhaps},
 		"a kind of its own": {&fsm.Error{Kind: 255, Detail: "?"}, client.Internal, ""},
 		"a surprise":        {errors.New("secret"), client.Internal, ""},

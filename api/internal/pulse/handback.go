@@ -130,7 +130,7 @@ func (m *Monitor) survey(ctx context.Context) peerState {
 
 	var questions sync.WaitGroup
 	defer questions.Wait()
-	ctx, cancel := context.WithTimeout(ctx, timebudget.PulseTimeout)
+	ctx, cancel := context.WithTimeout(ctx, surveyTimeout)
 	defer cancel()
 
 	answers := make(chan peerState, len(addresses))

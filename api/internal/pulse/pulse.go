@@ -20,7 +20,9 @@ import (
 const (
 	// askTimeout bounds one question to the leader. A late answer is still a pulse, so a slow leader leaves all
 	// servers ready.
-	askTimeout = 2 * timebudget.PulseTimeout
+	askTimeout = 8 * timebudget.PulsePeriod
+	// surveyTimeout bounds the questions to the peers.
+	surveyTimeout = 4 * timebudget.PulsePeriod
 	// leaderPoll is how often a server that knows no leader looks for one.
 	leaderPoll = 20 * time.Millisecond
 )
@@ -49,6 +51,7 @@ type Monitor struct {
 
 	mu      sync.Mutex
 	last    time.Time // of the latest answer; zero before the first
+	failure error     // of the latest question
 	streak  int       // the answers since a question has failed
 	learned uint64    // the latest Answer.Next
 	birth   uint64    // the one before learned
@@ -96,6 +99,7 @@ func (m *Monitor) beat(ctx context.Context) error {
 
 	m.mu.Lock()
 	defer m.mu.Unlock()
+	m.failure = err
 	if err != nil {
 		m.streak = 0
 		return err
@@ -145,6 +149,13 @@ func (m *Monitor) Lost() bool {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	return m.silenceLocked() >= timebudget.PulseTimeout
+}
+
+// Failure returns the error of the latest question to the leader, or nil if the leader has answered it.
+func (m *Monitor) Failure() error {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	return m.failure
 }
 
 // Steady reports whether the server has a pulse, for its peers. It needs two answers in a row, and a recent one. All

@@ -48,6 +48,8 @@
 //     leader. resign.go; TestResign and TestLeaderDuringWrite.
 //   - The replication to a member that has returned sleeps for up to ten seconds, and the library does not
 //     report that. catchup.go; TestCaughtUp.
+//   - A follower looks for its leader only every one to two election timeouts. So it can take three to notice
+//     a dead leader, and two to start a new cluster. silence.go; TestSilentLeader.
 //   - An idle leader reports a commit to its followers only after 50 to 100 ms. notice.go; TestShareCommit.
 //   - Some futures never complete after a shutdown. guards.go; TestShutdownCompletesFutures.
 //   - BootstrapCluster takes two writes. After a crash between them, the member has no membership and

@@ -65,6 +65,26 @@ func TestHeartbeatsPreventElections(t *testing.T) {
 	})
 }
 
+// The library alone takes more than two timeouts in a third of the rounds.
+func TestSilentLeader(t *testing.T) {
+	withMember(t, func(t *testing.T, m *member) {
+		for range 50 {
+			for range 30 {
+				time.Sleep(timeout / 10)
+				m.b.heartbeat(2)
+			}
+
+			time.Sleep(timeout - time.Millisecond)
+			early := m.Raft.State()
+			time.Sleep(timeout + 2*time.Millisecond)
+			synctest.Wait()
+			if late := m.Raft.State(); early != raft.Follower || late != raft.Candidate {
+				t.Fatalf("the member is %v before one timeout, and %v after two", early, late)
+			}
+		}
+	})
+}
+
 // The member has voted for b before. It crashes while it votes for c, and b then campaigns in the same
 // term, although it lacks an entry.
 func TestCrashDuringVote(t *testing.T) {

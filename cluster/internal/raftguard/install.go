@@ -10,7 +10,7 @@ import (
 	"github.com/localsnap/localsnap/cluster/internal/snapstore"
 )
 
-// stallTimeouts is the number of election timeouts for which the sender of a snapshot may be silent.
+// stallTimeouts times Config.Timeout is how long the sender of a snapshot may be silent.
 const stallTimeouts = 5
 
 var errStalled = errors.New("the leader has stopped sending its snapshot")

@@ -107,7 +107,7 @@ func (m *member) start() {
 	}
 	m.own, m.machine = m.wires.listen("a"), &wordMachine{disk: m.disk}
 	m.Guards, err = Start(Config{
-		Raft: conf, Machine: m.machine, Disk: m.disk, Snapshots: snapshots,
+		Raft: conf, Machine: m.machine, Disk: m.disk, Snapshots: snapshots, Timeout: timeout,
 		Network: m.own.transport(), Log: slog.New(slog.NewTextHandler(&m.logged, nil)),
 	})
 	must(m.t, err)

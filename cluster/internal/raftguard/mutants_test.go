@@ -89,7 +89,8 @@ func TestMutants(t *testing.T) {
 		{Name: "resignation is permanent", By: "TestResign", File: "resign.go", Old: "; term == resigned {", New: "; resigned > 0 {"},
 		{Name: "leader ignores its successor's heartbeat", By: "TestLeaderDuringWrite", File: "resign.go", Old: "&& term >= last.term", New: "&& term >= last.term-1"},
 		{Name: "only the main loop records a leader", By: "TestLeaderDuringWrite", File: "heartbeat.go", Old: "g.leadership.recordHeartbeat(req)", New: ""},
-		{Name: "heartbeat never expires", By: "TestLeaderDuringWrite", File: "resign.go", Old: " && time.Since(last.received) < g.timeout", New: ""},
+		{Name: "heartbeat never expires", By: "TestLeaderDuringWrite", File: "resign.go", Old: " && time.Since(last.received) < g.election", New: ""},
+		{Name: "follower is not woken", By: "TestSilentLeader", File: "silence.go", Old: "\t\t\tg.wakeFollower()\n", New: ""},
 		{Name: "member that was down has caught up", By: "TestCaughtUp", File: "catchup.go", Old: "f.caughtUp.Delete(id)", New: ""},
 		{Name: "any entry counts as catching up", By: "TestCaughtUp", File: "catchup.go", Old: "case stored >= committed:", New: "default:"},
 

@@ -93,7 +93,7 @@ func (g *Guards) Leader() raft.ServerID {
 	}
 
 	_, last := g.leadership.read()
-	if last.term >= g.Raft.CurrentTerm() && time.Since(last.received) < g.timeout {
+	if last.term >= g.Raft.CurrentTerm() && time.Since(last.received) < g.election {
 		return last.sender
 	}
 

@@ -12,7 +12,7 @@ import (
 	"github.com/localsnap/localsnap/cluster/internal/snapstore"
 )
 
-// renewTimeouts is the number of election timeouts between two attempts to replace an unreadable snapshot.
+// renewTimeouts times Config.Timeout is the time between two attempts to replace an unreadable snapshot.
 const renewTimeouts = 10
 
 // snapshots is the snapshot store as the library sees it.

@@ -25,10 +25,10 @@ var (
 )
 
 const (
-	// catchUpTimeouts is the number of election timeouts for which a transfer waits for a target.
+	// catchUpTimeouts times Config.Timeout is how long a transfer waits for a target.
 	catchUpTimeouts = 2
-	// stuckTimeouts is the number of election timeouts after which a transfer counts as stuck. A slow one
-	// takes up to eleven: one for the entries, and five each to connect and to send TimeoutNow.
+	// stuckTimeouts times Config.Timeout is the time after which a transfer counts as stuck. A slow one takes
+	// an election timeout for the entries, and five times Config.Timeout each to connect and to send TimeoutNow.
 	stuckTimeouts = 15
 )
 
