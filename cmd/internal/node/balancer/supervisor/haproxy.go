@@ -72,14 +72,19 @@ func (h *haproxy) apply(r balancer.Request) error {
 		return err
 	}
 
-	current := h.current.Load()
-	if current != nil && !current.exited() && maps.EqualFunc(files, h.files, bytes.Equal) {
+	if h.runs() && maps.EqualFunc(files, h.files, bytes.Equal) {
 		return nil
 	}
 	if h.failure == nil || time.Since(h.started) > startPause {
 		h.failure = h.reload(files)
 	}
 	return h.failure
+}
+
+// runs reports whether there is a current process that has not exited.
+func (h *haproxy) runs() bool {
+	current := h.current.Load()
+	return current != nil && !current.exited()
 }
 
 // render returns the files for a request. It reuses its last result, because each step of a session calls it, and

@@ -13,7 +13,7 @@ import (
 const (
 	checkPeriod  = 500 * time.Millisecond
 	checkTimeout = time.Second
-	// answerLife is how long a reply shows that HAProxy runs.
+	// answerLife is how long after its last reply HAProxy counts as late.
 	answerLife = 3 * time.Second
 	// readyLife is how long a successful check counts. It exceeds the time in which HAProxy finds a dead server, so
 	// that the failure of another machine does not move the address.
@@ -30,7 +30,7 @@ type health struct {
 	answered, succeeded atomic.Pointer[time.Time]
 }
 
-// answers reports whether HAProxy runs.
+// answers reports whether HAProxy has replied lately.
 func (h *health) answers() bool { return within(h.answered.Load(), answerLife) }
 
 // ready reports whether HAProxy reaches a server that is ready.

@@ -30,19 +30,23 @@ type condition struct {
 	holds, drained        bool
 	yield, wait, isolated bool          // see balancer.Request
 	silence               time.Duration // since the node's last request
+	runs                  bool          // its HAProxy has not exited
 	answers, ready        bool          // see health
 }
 
 // priority also returns why the machine could not take over, or "".
 func (c condition) priority() (priority int, fault string) {
 	silent := c.silence > holdSilence || !c.holds && c.silence > claimSilence
+	late := c.runs && !c.answers
 	switch {
 	case silent:
 		return priorityNone, "its node has not confirmed the setting"
 	case c.wait && !c.holds:
 		return priorityNone, "the holder does not know it yet"
+	case late && c.holds && !c.drained: // the other machines may be just as busy, and then none would claim the address
+		return priorityUnreadyHolder, faultNoAnswer
 	case !c.answers:
-		return priorityNone, "its HAProxy does not answer"
+		return priorityNone, faultNoAnswer
 	case c.drained:
 		return priorityNone, ""
 	case !c.ready && c.holds:
@@ -59,4 +63,7 @@ func (c condition) priority() (priority int, fault string) {
 	return priorityReady - rankStep*c.rank, ""
 }
 
-const faultUnready = "its HAProxy reaches no metadata server that is ready"
+const (
+	faultNoAnswer = "its HAProxy does not answer"
+	faultUnready  = "its HAProxy reaches no metadata server that is ready"
+)

@@ -63,3 +63,18 @@ func TestSilentNode(t *testing.T) {
 		}
 	}
 }
+
+func TestHAProxyDoesNotAnswer(t *testing.T) {
+	for c, want := range map[condition]int{
+		{holds: true, runs: true}:                     priorityUnreadyHolder,
+		{holds: true, runs: true, ready: true}:        priorityUnreadyHolder, // a check counts for longer than a reply
+		{holds: true}:                                 priorityNone,
+		{holds: true, runs: true, drained: true}:      priorityNone,
+		{holds: true, runs: true, silence: time.Hour}: priorityNone,
+		{runs: true, ready: true}:                     priorityNone,
+	} {
+		if got, fault := c.priority(); got != want || fault == "" {
+			t.Errorf("%+v has the priority %d, want %d; its fault is %q", c, got, want, fault)
+		}
+	}
+}

@@ -139,7 +139,7 @@ func (s *session) steer(drained bool, failure error) error {
 	c := condition{
 		rank: slices.IndexFunc(s.request.Servers, own), holds: s.holds, drained: drained,
 		yield: s.request.Yield, wait: s.request.Wait, isolated: s.request.Isolated,
-		silence: time.Since(s.confirmed), answers: s.health.answers(), ready: s.health.ready(),
+		silence: time.Since(s.confirmed), runs: s.haproxy.runs(), answers: s.health.answers(), ready: s.health.ready(),
 	}
 	if c.rank < 0 {
 		c.rank = vip.MaxServers - 1
