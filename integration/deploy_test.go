@@ -306,3 +306,14 @@ func TestUnitsOfServersForbidSwap(t *testing.T) {
 		}
 	}
 }
+
+// Other workloads must not starve a process that sends heartbeats.
+func TestUnitsOfRolesHaveOneCPUWeight(t *testing.T) {
+	t.Parallel()
+	for _, role := range []string{"node", "server", "chunkserver", "gateway", "balancer"} {
+		text, err := os.ReadFile("../deploy/systemd/localsnap-" + role + ".service")
+		if !bytes.Contains(text, []byte("\nCPUWeight=1000\n")) {
+			t.Errorf("the unit of the %s has another weight: %v", role, err)
+		}
+	}
+}

@@ -1,6 +1,7 @@
 package main
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -135,6 +136,10 @@ func (a *access) examine(ctx context.Context, dirs []string) *doctor.Evidence {
 		}
 	})
 	unexplained := e.Refusal != nil && e.NoCluster == nil && !leaderless
+	var balancerFailure error
+	if unexplained && !errors.As(e.Refusal, new(*client.Error)) {
+		others.Go(func() { balancerFailure = a.askBalancer(asking) })
+	}
 	if unexplained {
 		others.Go(func() {
 			view, _ := a.api.GetQuorum(asking) // scrapeServers reports the servers that do not reply
@@ -146,6 +151,8 @@ func (a *access) examine(ctx context.Context, dirs []string) *doctor.Evidence {
 	e.Asked = a.scrapeServers(asking, addresses)
 	others.Wait()
 	done()
+	e.Refusal = cmp.Or(balancerFailure, e.Refusal)
+
 	secured := func(s doctor.Asked) bool { return !s.CertificateEnd.IsZero() }
 	if a.hasCertificates() || slices.ContainsFunc(e.Asked, secured) {
 		addresses = append(addresses, e.Addresses()...)

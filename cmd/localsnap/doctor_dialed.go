@@ -4,6 +4,7 @@ import (
 	"context"
 	"crypto/tls"
 	"crypto/x509"
+	"encoding/json"
 	"errors"
 	"io"
 	"maps"
@@ -14,6 +15,7 @@ import (
 
 	"github.com/google/uuid"
 
+	"github.com/localsnap/localsnap/api/client"
 	"github.com/localsnap/localsnap/api/doctor"
 	"github.com/localsnap/localsnap/chunkserver/inventory"
 	"github.com/localsnap/localsnap/chunkserver/wire/identity"
@@ -74,6 +76,30 @@ func (a *access) askForUnchecked(ctx context.Context, address string) []string {
 		return nil // the other checks report an address that fails
 	}
 	return strings.Fields(reply.Header.Get(inventory.HeaderUnchecked))
+}
+
+// askBalancer returns the error of the shipped HAProxy if the command's first address is one that has no ready server.
+// A query would get the same error, but only after HAProxy has tried all servers for longer than doctor waits.
+func (a *access) askBalancer(ctx context.Context) error {
+	if a.Socket != "" || len(a.Servers) == 0 {
+		return nil
+	}
+	request, err := http.NewRequestWithContext(ctx, http.MethodGet, a.urlOf(a.Servers[0].String())+"/balancer", nil)
+	if err != nil {
+		return nil
+	}
+
+	response, err := a.api.HTTP.Do(request)
+	if err != nil {
+		return nil // the other checks report an address that fails
+	}
+	defer response.Body.Close()
+
+	var reply client.Reply
+	if json.NewDecoder(io.LimitReader(response.Body, 4<<10)).Decode(&reply) != nil || reply.Code != client.Stopped {
+		return nil
+	}
+	return &client.Error{Code: reply.Code, Detail: reply.Detail}
 }
 
 // recordBalancer adds a certificate to d, unless it is that of a metadata server, which has a check of its own.
