@@ -63,7 +63,7 @@ func launchBalancerService(t *testing.T, setup balancer.Setup, log string) *bala
 
 func launchBalancerCommand(t *testing.T, setup balancer.Setup, cmd *exec.Cmd, log string) *launch.Process {
 	t.Helper()
-	process := launch.Command(t, prioritized(cmd), log)
+	process := launch.Command(t, cmd, log)
 	t.Cleanup(func() {
 		if t.Failed() {
 			t.Logf("%s:\n%s", setup.Kind, Tail(log))

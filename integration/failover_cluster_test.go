@@ -135,7 +135,7 @@ func (c *securedCluster) startFront() {
 		CA: c.path("ca/ca-cert.pem"), Certificate: c.path("api.pem"), RevealKeys: true,
 	}.Service(c.t)
 	log := filepath.Join(os.Getenv(isolatedLogs), "balancer.log")
-	launch.Command(c.t, prioritized(c.balancer.Command()), log)
+	launch.Command(c.t, c.balancer.Command(), log)
 	c.t.Cleanup(func() {
 		if c.t.Failed() {
 			c.t.Logf("%s:\n%s", c.kind, c.balancerTroubles(log))

@@ -62,6 +62,10 @@ var nodeFaults = []nodeFault{
 	{"a follower leaves and joins", false, 0, (*securedCluster).leaveAndJoin},
 
 	{"all nodes restart in turn", true, 1, (*securedCluster).restartInTurn},
+
+	{"all nodes stall", true, 0, (*securedCluster).stallNodes},
+	{"the leader loses power beside stalls", true, 1, (*securedCluster).losePowerBesideStalls},
+	{"the balancer stalls", true, 0, (*securedCluster).stallBalancer},
 }
 
 // These methods inject a fault into a node. Each returns the function that ends the fault.

@@ -103,8 +103,7 @@ func newLANMachine(t *testing.T, number int, dir string) *lanMachine {
 // start starts the machine's process. Unlike ip netns exec, nsenter keeps no copies of the other machines' mounts.
 func (m *lanMachine) start(flags ...string) {
 	m.t.Helper()
-	cmd := exec.Command("nsenter", "--net=/run/netns/"+m.name)
-	cmd.Args = append(cmd.Args, prioritized(exec.Command(binary, slices.Concat(m.args, flags)...)).Args...)
+	cmd := exec.Command("nsenter", slices.Concat([]string{"--net=/run/netns/" + m.name, binary}, m.args, flags)...)
 	cmd.Env = append(os.Environ(), "LOCALSNAP_MANAGER=test")
 	cmd.Stdout, cmd.Stderr = m.log.input, m.log.input
 

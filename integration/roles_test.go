@@ -82,16 +82,7 @@ func (r *roles) startServer(i int) {
 		args = append(args, fmt.Sprintf("--server=s%d=%s", j, r.address(j)))
 	}
 
-	r.servers[i] = launch.Command(r.t, prioritized(exec.Command(binary, args...)), r.serverLog(i))
-}
-
-// prioritized returns a command that runs a server or a balancer with a high priority, as their systemd units do.
-// Beside other tests, a thread can wait for a core longer than a timeout. The leader would then change without a fault,
-// and a balancer would count healthy servers as down. If nice may not raise the priority, it still runs the program.
-func prioritized(cmd *exec.Cmd) *exec.Cmd {
-	nice := exec.Command("nice", append([]string{"-n", "-10", cmd.Path}, cmd.Args[1:]...)...)
-	nice.Dir, nice.Env, nice.SysProcAttr = cmd.Dir, cmd.Env, cmd.SysProcAttr
-	return nice
+	r.servers[i] = launch.Command(r.t, exec.Command(binary, args...), r.serverLog(i))
 }
 
 func (r *roles) serverLog(i int) string { return filepath.Join(r.dir, fmt.Sprintf("server%d.log", i)) }

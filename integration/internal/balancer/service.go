@@ -66,6 +66,13 @@ func (s *Service) Reload(servers []string) {
 	}
 }
 
+// Signal sends a signal to all of the balancer's processes.
+func (s *Service) Signal(signal syscall.Signal) {
+	for _, pid := range s.processes() {
+		_ = syscall.Kill(pid, signal) // it may have just exited
+	}
+}
+
 // replaceWorkers signals the master process until it has started a new worker. HAProxy ignores the signal while it
 // is still busy with its start or with an earlier reload.
 func (s *Service) replaceWorkers(signal syscall.Signal) {

@@ -63,8 +63,8 @@ func targets(releases []string) []target {
 		fixed("scale", 11, goTest(nemesis, "TestScale TestSlowDisk", "-scale"), goTest("cluster/coordinator", "TestDeletionOfLargeUser", "-large-user 50000")),
 		fixed("measurements", 6, goTest("chunkserver", "TestResyncCost TestLostJournalCost", "-resync-chunks 2000 -recovery-mib 256"),
 			simulation("TestGrowth", "-growth"), goTest(nemesis, "TestStorageNetworkRate", "-scale")),
-		fixed("failover", 14, failovers("-failover-servers 5 -failover-hold 13s")), // longer than all timeouts of servers and balancers
-		fixed("failover-balancers", 14, failovers("-failover-balancer nginx"), failovers("-failover-balancer caddy")),
+		fixed("failover", 15, failovers("-failover-servers 5 -failover-hold 13s")), // longer than all timeouts of servers and balancers
+		fixed("failover-balancers", 15, failovers("-failover-balancer nginx"), failovers("-failover-balancer caddy")),
 		fixed("links", 3, goTest(nemesis, "TestLinkFaults", "-long -parallel 5")),
 		fixed("diagnoses", 5, goTest(nemesis, "TestDiagnoses", "-long -parallel 5")),
 		fixed("journal-devices", 18, goTest(nemesis, journalTests, "-long"), goTest("integration", "TestJournalDevice", "-machines")),
