@@ -6,6 +6,7 @@ import (
 
 	"github.com/localsnap/localsnap/chunkserver/chunk"
 	"github.com/localsnap/localsnap/chunkserver/internal/race"
+	"github.com/localsnap/localsnap/chunkserver/inventory"
 	"github.com/localsnap/localsnap/integration/testkit/tier"
 )
 
@@ -17,8 +18,9 @@ func TestSmallWritesCostNoMemory(t *testing.T) {
 	}
 	opts := full()
 	opts.ReserveBytes = 64 << 20 // else it looks each time how full the disk is
-	// The count includes all goroutines. On a busy machine, the writes last long enough for periodic checkpoints.
-	opts.FreeEvery = time.Hour
+	// The count includes all goroutines. On a busy machine, the writes last long enough to include many periodic
+	// checkpoints, and many probes of a drive whose medium is unknown.
+	opts.FreeEvery, opts.Medium = time.Hour, inventory.SSD
 	c := &client{Store: mustOpen(t, t.TempDir(), opts)}
 	entries, written := make([]chunk.Entry, 1), make(chan error, 1)
 	done := func(err error) { written <- err }
