@@ -9,6 +9,16 @@ import (
 	"github.com/localsnap/localsnap/integration/testkit/tier"
 )
 
+// The quick tier has no program but Go.
+func TestRunGo(t *testing.T) {
+	if out, err := Run(t.Context(), "go", "env", "GOOS"); out != "linux" || err != nil {
+		t.Errorf("got %q, %v; want the output without its newline", out, err)
+	}
+	if _, err := Run(t.Context(), "go", "no-such-command"); !ExitedWith(err, 2) || !strings.Contains(err.Error(), "unknown command") {
+		t.Errorf("got %v, want exit code 2 with its reason", err)
+	}
+}
+
 func TestRun(t *testing.T) {
 	tier.Full(t)
 	t.Setenv("PATH", "")
