@@ -174,7 +174,7 @@ func testBalancerWithoutALeader(t *testing.T, kind balancer.Kind) {
 		if kind == balancer.Nginx { // it has no health checks
 			return strings.Contains(get("/readyz"), "no leader"), nil
 		}
-		message := map[balancer.Kind]string{balancer.HAProxy: "backend servers has no server available", balancer.Caddy: `"status_code":503`}
+		message := map[balancer.Kind]string{balancer.HAProxy: "backend ready has no server available", balancer.Caddy: `"status_code":503`}
 		log, err := os.ReadFile(r.balancerLog())
 		return bytes.Contains(log, []byte(message[kind])), err
 	})
