@@ -9,6 +9,7 @@ import (
 	"path/filepath"
 	"slices"
 	"strings"
+	"syscall"
 	"testing"
 	"time"
 
@@ -90,7 +91,10 @@ func (c *cluster) run(role, name string, flags ...string) *launch.Process {
 			c.t.Logf("the log of %s:\n%s", name, integration.Tail(log))
 		}
 	})
-	return launch.Command(c.t, exec.Command(c.binary, append([]string{role, "--data=" + data}, flags...)...), log)
+
+	cmd := exec.Command(c.binary, append([]string{role, "--data=" + data}, flags...)...)
+	cmd.SysProcAttr = &syscall.SysProcAttr{Pdeathsig: syscall.SIGKILL} // a test that times out runs no cleanup
+	return launch.Command(c.t, cmd, log)
 }
 
 func (c *cluster) address(offset int) string { return fmt.Sprint("127.0.0.1:", c.port+offset) }
