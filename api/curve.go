@@ -5,7 +5,6 @@ import (
 	"fmt"
 	"net/http"
 	"net/url"
-	"regexp"
 	"strings"
 	"time"
 
@@ -110,7 +109,7 @@ func (c *curveCall) decode(now time.Time) (actions.Request, error) {
 		return actions.Request{Warnings: c.warnings}, apierror.New(client.BadRequest, "the query is %d bytes long; the limit is %d", len(query), maxQuery)
 	}
 
-	r, err := actions.ParseCurve(arguments.ParseCurve(withoutStrayLazy(query)), now)
+	r, err := actions.ParseCurve(arguments.ParseCurve(query), now)
 	r.Warnings = joinWarnings(r.Warnings, c.warnings)
 	if err != nil {
 		return r, err
@@ -121,14 +120,6 @@ func (c *curveCall) decode(now time.Time) (actions.Request, error) {
 	}
 	return r, nil
 }
-
-// strayLazy matches the Clone request of the Go client of 0.13.0 for a File. That client sends Lazy=false even if its
-// caller has not set Lazy, and always has this order of parameters.
-var strayLazy = regexp.MustCompile(`^(Action=Clone&Version=1\.5&User=[^&]*&File=[^&]*(?:&Name=[^&]*)?&Readonly=(?:true|false))&Lazy=false(&Destination=)`)
-
-// withoutStrayLazy keeps the clones of 0.13.0's programs lazy. During an upgrade, each job and each disk would
-// otherwise flatten its copy.
-func withoutStrayLazy(query string) string { return strayLazy.ReplaceAllString(query, "$1$2") }
 
 func (c *curveCall) copyFor(ctx context.Context, address string) (*http.Request, error) {
 	r, err := newForwardedRequest(ctx, address, servicePath, c.http.URL.RawQuery, nil)

@@ -55,23 +55,3 @@ func TestListsOfGeneratedClients(t *testing.T) {
 	ask("/CreateSnapshots?Snapshot.1=/v@3&Snapshot=/w@3", 400, "without gaps")
 	ask("/SetBackupJob?Name=n&Repository=/r&Pools=", 200, succeeds)
 }
-
-// The Go client of 0.13.0 sends Lazy=false with each clone of a File, and expects a lazy clone.
-func TestClonesOfPreviousClientStayLazy(t *testing.T) {
-	t.Parallel()
-	h := followerOf(t, newLeaderHandler(t))
-	ask := func(action, query, want string) {
-		t.Helper()
-		target := servicePath + "?Action=" + action + "&Version=1.5&User=ann&" + query
-		expectStatus(t, h, httptest.NewRequest(http.MethodGet, target, nil), 200, want)
-	}
-	ask("CreateFile", "File=/v&Size=1", succeeds)
-	ask("CreateSnapshot", "File=/v&Name=s", succeeds)
-
-	ask("Clone", "File=%2Fv&Name=s&Readonly=false&Lazy=false&Destination=%2Fa", succeeds)
-	ask("GetCloneTasks", "File=/a", `"IsLazy":true`)
-	ask("Clone", "File=%2Fv&Readonly=true&Lazy=false&Destination=%2Fb&Image=true", succeeds)
-	ask("GetCloneTasks", "File=/b", `"IsLazy":true`)
-	ask("Clone", "File=/v&Name=s&Lazy=false&Destination=/c", succeeds)
-	ask("GetCloneTasks", "File=/c", `"IsLazy":false`)
-}

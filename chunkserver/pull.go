@@ -54,7 +54,7 @@ func (p *pull) parts(ctx context.Context, t resync.Pull) error {
 func (p *pull) outline(t resync.Pull) (wire.PullAll, error) {
 	s := p.copyset.server
 	// Salvage accepts a loss. Otherwise one corrupt block would prevent any new replica.
-	req := wire.PullAll{Share: t.Share, Salvage: true, Retains: true}
+	req := wire.PullAll{Share: t.Share, Salvage: true}
 	var shared map[chunk.Part]chunk.Copy
 	if t.Share {
 		shared = s.store.SharedCopies(t.Parts)

@@ -19,14 +19,14 @@ import (
 //   - Below the floor, a member dials no member of an older version. So one new server in an old cluster cannot lead,
 //     raises nothing, and can go back. From the floor on, it dials that member, which then stops at the upgrade.
 //   - Below the floor, a member serves no request. It still follows a leader, and votes.
-const FloorFormat = 16
+const FloorFormat = 17
 
 // oldestMinor is the second number of the predecessor's version.
-const oldestMinor = 13
+const oldestMinor = 14
 
 // ErrTooOld means that another process runs a version before this one's predecessor.
-var ErrTooOld = errors.New("runs a version before 0.13.0, with which this version does not work: " +
-	"either upgrade all machines to 0.13.0 first, or stop all of them, install this version, and start them again")
+var ErrTooOld = errors.New("runs a version before 0.14.0, with which this version does not work: " +
+	"either upgrade all machines to 0.14.0 first, or stop all of them, install this version, and start them again")
 
 // IsTooOld reports whether a version is older than this one's predecessor. It reports false for the first releases and
 // private builds, which have no version number.

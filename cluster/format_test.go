@@ -20,33 +20,33 @@ func TestFormatIsThatOfTheOldestMember(t *testing.T) {
 		c.config[1].format = fsm.Format - 1
 		c.startAll()
 		cluster := c.identify()
-		// Heirs is a field of the newest format, so an older member could not decode it.
-		newer := fsm.ShareSnapshot{User: "ann", Path: "/v", Name: "s", All: true, Heirs: new(fsm.Share)}
-		logsNewField := func() bool {
+		// This command is of the newest format, so an older member could not decode it.
+		newer := fsm.SetSourceDeleted{}
+		logsNewCommand := func() bool {
 			var entry raft.Log
-			_ = c.ask(func(ctx context.Context, leader *Node) error { // the snapshot does not exist, but the command is logged
+			_ = c.ask(func(ctx context.Context, leader *Node) error { // the state refuses the command, but only once it is logged
 				_, err := leader.Apply(ctx, newer)
 				return errors.Join(err, leader.disk.GetLog(leader.raft.LastIndex(), &entry))
 			})
-			if !bytes.Contains(entry.Data, []byte(`"Name":"s"`)) {
-				t.Fatalf("the last entry is %q", entry.Data)
+			if entry.Index == 0 {
+				t.Fatal("no leader has read its log")
 			}
-			return bytes.Contains(entry.Data, []byte("Heirs"))
+			return bytes.Equal(entry.Data, fsm.Encode(newer))
 		}
 		c.until("all to be asked", func() bool { return len(c.node[c.leader()].roster().Directories) == 3 })
-		if logsNewField() {
-			t.Error("a newer field is logged beside an older member")
+		if logsNewCommand() {
+			t.Error("a newer command is logged beside an older member")
 		}
 		c.stop(1)
-		if logsNewField() {
-			t.Error("a newer field is logged, although the older member may come back as it was")
+		if logsNewCommand() {
+			t.Error("a newer command is logged, although the older member may come back as it was")
 		}
 
 		c.config[1].format = fsm.Format
 		c.start(1)
 		c.until("the upgrade", func() bool { return c.node[c.leader()].format() == fsm.Format })
-		if !logsNewField() {
-			t.Error("the field is still dropped after the upgrade")
+		if !logsNewCommand() {
+			t.Error("the command is still refused after the upgrade")
 		}
 		old := c.add("d", []Server{server("d")})
 		c.config[old].format = fsm.Format - 1

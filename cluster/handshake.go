@@ -36,7 +36,7 @@ type greeting struct {
 	ID        string
 	Directory uuid.UUID
 	To        string // ID of the intended member
-	Address   string // the dialer's Raft address; empty from older versions
+	Address   string // the dialer's Raft address
 	Revived   uint64 // see fsm.State.Revived
 	Recent    span   `json:",omitzero"`  // the entries whose checksum the dialer requests
 	Purges    bool   `json:",omitempty"` // the connection is not for Raft; see purgeconn.go
@@ -55,7 +55,6 @@ type reply struct {
 	Revived   uint64 // see fsm.State.Revived
 	Health    Health
 
-	// Older versions omit these fields.
 	ID      string
 	Address string            // the member's own Raft address
 	Members map[string]string // its best guess of each member's address

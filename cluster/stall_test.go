@@ -300,3 +300,6 @@ func TestReturnedVoterCatchesUp(t *testing.T) {
 		}
 	})
 }
+
+// hasFollowed reports whether this member has heard from a leader or a candidate since it was opened.
+func (n *Node) hasFollowed() bool { return !n.raft.LastContact().IsZero() }

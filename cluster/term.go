@@ -142,6 +142,3 @@ func (n *Node) watch() {
 		}
 	}
 }
-
-// hasFollowed reports whether this member has heard from a leader or a candidate since it was opened.
-func (n *Node) hasFollowed() bool { return !n.raft.LastContact().IsZero() }

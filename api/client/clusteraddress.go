@@ -85,7 +85,7 @@ type Balancer struct {
 
 // AddressTries is the result of the requests that a node sends through the cluster's address, every ten seconds.
 type AddressTries struct {
-	Tries   bool   `json:",omitempty"` // false for the holder, a node on another subnet, and one of version 0.13.0
+	Tries   bool   `json:",omitempty"` // false for the holder, and for a node on another subnet
 	Reaches bool   `json:",omitempty"` // its latest request has passed
 	Failure string `json:",omitempty"` // why a request has failed; empty once ten have passed in a row
 	Outage  bool   `json:",omitempty"` // no move of the address explains the failures

@@ -212,11 +212,8 @@ func (v *visitor) deleteSnapshot(ctx context.Context, t target) error {
 
 // recycling states what happens to a deleted volume.
 func (v *visitor) recycling() string {
-	switch {
-	case v.recycleTime == nil: // the leader is older
-		return "A deleted volume moves to the recycle bin, where you can restore it during the cluster's recycle time."
-	case *v.recycleTime == 0:
+	if v.recycleTime == 0 {
 		return "This cluster has no recycle time, so the data is destroyed immediately."
 	}
-	return "A deleted volume moves to the recycle bin, where you can restore it for " + period(*v.recycleTime) + ". A job's private copy is destroyed immediately."
+	return "A deleted volume moves to the recycle bin, where you can restore it for " + period(v.recycleTime) + ". A job's private copy is destroyed immediately."
 }

@@ -42,8 +42,8 @@ type visitor struct {
 	origin  string // scheme and host in the browser's address
 	invite  invite
 
-	cluster     string  // its name
-	recycleTime *uint64 // seconds; nil if the leader does not report it
+	cluster     string // its name
+	recycleTime uint64 // seconds
 
 	keepsDeletedClones bool // see client.CallerReply
 }
@@ -80,7 +80,7 @@ func (p *page) recognize(r *http.Request, token string) (*visitor, error) {
 	}
 	v.Name, v.Admin = who.User, who.Admin || who.User == ""
 	v.ReadOnly, v.Data, v.expires = who.ReadOnly, who.Data, who.Expires
-	v.cluster, v.recycleTime = who.ClusterName, who.RecycleTime
+	v.cluster, v.recycleTime = who.ClusterName, *who.RecycleTime
 	v.keepsDeletedClones = who.KeepsDeletedClones()
 	return v, nil
 }

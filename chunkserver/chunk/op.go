@@ -124,15 +124,6 @@ func (o *Op) AppendHeader(b []byte) []byte {
 	return b
 }
 
-// encodedLen returns the length of the encoding of o, including Data.
-func (o *Op) encodedLen() int {
-	n := opFixed + 4*len(o.Sums) + len(o.Data)
-	for _, v := range o.Views {
-		n += len(v.key)
-	}
-	return n
-}
-
 // ParseOp decodes an operation that occupies all of b. The result's Data aliases b, and Sums may
 // too. ParseOp validates the range and rejects fields that the kind does not use. It does not check
 // Data against Sums; see [Op.Verify].

@@ -246,3 +246,12 @@ func TestTokens(t *testing.T) {
 		}
 	}
 }
+
+// encodedLen returns the length of the encoding of o, including Data.
+func (o *Op) encodedLen() int {
+	n := opFixed + 4*len(o.Sums) + len(o.Data)
+	for _, v := range o.Views {
+		n += len(v.key)
+	}
+	return n
+}

@@ -103,7 +103,7 @@ type Gateway struct {
 // object identifies the volume or snapshot that a name resolved to.
 type object struct {
 	volume   chunk.VolumeID
-	snapshot string // UUID, or the name if the leader is too old to send it; empty for the head
+	snapshot string // UUID; empty for the head
 }
 
 // attachment is the shared attachment of an object. Its fields are guarded by Gateway.mu,
@@ -209,9 +209,6 @@ func (g *Gateway) openName(ctx context.Context, c Client, n name) (*Device, erro
 		return nil, err
 	}
 	what := object{found.FirstID(), found.UUID}
-	if n.snapshot != "" && found.UUID == "" {
-		what.snapshot = n.snapshot
-	}
 	d := &Device{gateway: g, what: what, key: clientKey{c.Name, n}, machine: c.Machine}
 	giveUp := time.Now().Add(departureTime)
 	for {

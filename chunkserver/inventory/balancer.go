@@ -19,7 +19,7 @@ type Balancer struct {
 	Offers map[netip.Prefix]string `json:",omitempty"`
 	Probed Probe                   `json:",omitzero"` // the latest one that it has finished
 
-	Tried AddressTries `json:",omitzero"` // zero for the holder, and for version 0.13.0
+	Tried AddressTries `json:",omitzero"` // zero for the holder
 }
 
 // AddressTries is the result of a node's requests through the cluster's address. client.AddressTries documents the fields.

@@ -113,7 +113,6 @@ type Opened struct {
 	Limit *chunk.Limit `json:",omitempty"`
 
 	// KeepsHeader means that the volume is encrypted, and that this writer may not remove its LUKS header.
-	// Version 0.13.0 neither sets nor reads it.
 	KeepsHeader bool `json:",omitempty"`
 }
 

@@ -25,13 +25,12 @@ type Inspect struct {
 
 // PullAll asks the primary to send several parts of one chunk in one message.
 //
-//	0 u32 flags: 1 Share, 2 Salvage, 4 Retains
+//	0 u32 flags: 1 Share, 2 Salvage; 4 is reserved, because version 0.14.0 sends it
 //	4     each part, encoded as a Pull
 type PullAll struct {
 	Parts   []Pull // of the same stream and chunk
 	Share   bool   // the caller accepts chunk.Copy.Shared
 	Salvage bool   // the caller accepts chunk.Copy.Lost
-	Retains bool   // always set; only version 0.13.0 reads it
 }
 
 // PulledAll is the reply to PullAll.
@@ -47,7 +46,6 @@ type PulledAll struct {
 const (
 	pullShare   = 1
 	pullSalvage = 2
-	pullRetains = 4
 )
 
 // Append appends the encoding of p.
@@ -58,9 +56,6 @@ func (p *PullAll) Append(b []byte) []byte {
 	}
 	if p.Salvage {
 		flags |= pullSalvage
-	}
-	if p.Retains {
-		flags |= pullRetains
 	}
 	b = binary.LittleEndian.AppendUint32(b, flags)
 	for i := range p.Parts {
@@ -75,7 +70,7 @@ func ParsePullAll(b []byte) (p PullAll, err error) {
 		return p, fmt.Errorf("%w: pull of %d bytes", chunk.ErrInvalid, len(b))
 	}
 	flags := binary.LittleEndian.Uint32(b)
-	p.Share, p.Salvage, p.Retains = flags&pullShare != 0, flags&pullSalvage != 0, flags&pullRetains != 0
+	p.Share, p.Salvage = flags&pullShare != 0, flags&pullSalvage != 0
 	for b = b[4:]; len(b) > 0; {
 		n := len(b)
 		if n >= pullLen {

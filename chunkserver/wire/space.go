@@ -13,7 +13,6 @@ type Space struct {
 	Copysets []chunk.CopysetID
 	Volumes  []SpaceOf `json:",omitempty"`
 	From     uint32    `json:",omitempty"` // first chunk to measure in Volumes[0]
-	Ranks    bool      `json:",omitempty"` // always set; only version 0.13.0 reads it
 }
 
 // SpaceOf identifies a volume to measure.

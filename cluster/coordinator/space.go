@@ -412,7 +412,7 @@ func (s *spaces) pollChanges(ctx context.Context, pool int) error {
 func (s *source) query(ctx context.Context, q wire.Space) (answer wire.Spaced, err error) {
 	ctx, cancel := context.WithTimeout(ctx, callTimeout)
 	defer cancel()
-	q.Since, q.Copysets, q.Ranks = s.as, s.copysets, true
+	q.Since, q.Copysets = s.as, s.copysets
 	err = wire.Ask(ctx, s.conn, wire.KindSpace, q, &answer)
 	return answer, err
 }

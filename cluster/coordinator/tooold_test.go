@@ -29,10 +29,10 @@ func TestCheckVersion(t *testing.T) {
 		build             string
 		capable, accepted bool
 	}{
-		{"0.12.0", true, false},
+		{"0.13.0", true, false},
 		{"0.9.3", true, false},
-		{"0.13.0", true, true},
 		{"0.14.0", true, true},
+		{"0.15.0", true, true},
 		{"1.0.0", true, true},
 		{"", false, false},
 		{"(devel)", false, false},
@@ -59,7 +59,7 @@ func TestOldDriveLeavesNoRecord(t *testing.T) {
 			return wire.Ask(t.Context(), conn, wire.KindRegister, wire.Register{Store: store, Address: "old", Build: build, RangeFences: rangeFences}, nil)
 		}
 
-		wantTooOld(t, "version 0.12.0", register("0.12.0", true))
+		wantTooOld(t, "version 0.13.0", register("0.13.0", true))
 		wantTooOld(t, "an early version without a number", register("", false))
 		r.node.ReadLocal(func(s *fsm.State) error {
 			if n := len(s.Chunkservers()); n != copies {
@@ -68,7 +68,7 @@ func TestOldDriveLeavesNoRecord(t *testing.T) {
 			return nil
 		})
 
-		if err := register("0.13.0", true); err != nil {
+		if err := register("0.14.0", true); err != nil {
 			t.Errorf("after its upgrade: %v", err)
 		}
 	})
@@ -85,7 +85,7 @@ func TestOldGatewayLosesItsVolume(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		held := wire.Held{Attachments: []uint64{granted.(fsm.Grant).Attachment.ID}, Build: "0.12.0", Admits: true}
+		held := wire.Held{Attachments: []uint64{granted.(fsm.Grant).Attachment.ID}, Build: "0.13.0", Admits: true}
 
 		old, err := r.greetAs(run)
 		if err != nil {
@@ -107,7 +107,7 @@ func TestOldGatewayLosesItsVolume(t *testing.T) {
 		}
 
 		upgraded := r.greet()
-		if err := wire.Ask(t.Context(), upgraded, wire.KindHeld, wire.Held{Build: "0.13.0", Admits: true}, nil); err != nil {
+		if err := wire.Ask(t.Context(), upgraded, wire.KindHeld, wire.Held{Build: "0.14.0", Admits: true}, nil); err != nil {
 			t.Errorf("the gateway's next process: %v", err)
 		}
 	})

@@ -26,17 +26,17 @@ warning: a; b on m2 still runs the old version: run systemctl restart 'a; b' the
 // A cluster of the last release keeps its older format while a server is down or old.
 func TestRestartRefusesAnUnfinishedUpgrade(t *testing.T) {
 	t.Parallel()
-	const last, old = `[{"ID":"1","Version":"0.13.0"}]`, `[{"ID":"1","Version":"0.12.0"}]`
+	const last, old = `[{"ID":"1","Version":"0.14.0"}]`, `[{"ID":"1","Version":"0.13.0"}]`
 	for _, c := range []struct {
 		format                    int
 		servers, drives, gateways string
 		want                      string
 	}{
-		{15, last, `[]`, last, "has format 15"},
-		{15, old, `[]`, last, "server 1 of version 0.12.0"},
-		{16, last, `[{"Address":"m2:5585","Version":"0.12.0"}]`, last, "drive at m2:5585 of version 0.12.0"},
-		{16, last, `[]`, old, "gateway at the leader's machine of version 0.12.0"},
-		{16, last, `[{"Version":"0.13.0"}]`, last, "the restart was asked for"},
+		{16, last, `[]`, last, "has format 16"},
+		{16, old, `[]`, last, "server 1 of version 0.13.0"},
+		{17, last, `[{"Address":"m2:5585","Version":"0.13.0"}]`, last, "drive at m2:5585 of version 0.13.0"},
+		{17, last, `[]`, old, "gateway at the leader's machine of version 0.13.0"},
+		{17, last, `[{"Version":"0.14.0"}]`, last, "the restart was asked for"},
 	} {
 		leader := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 			if r.URL.Query().Get("Action") == "RestartCluster" {

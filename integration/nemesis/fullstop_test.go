@@ -84,7 +84,7 @@ func TestFullStop(t *testing.T) {
 }
 
 // bothWays is a part of each refusal of a version that is too old.
-const bothWays = "upgrade all machines to 0.13.0 first, or stop all of them"
+const bothWays = "upgrade all machines to 0.14.0 first, or stop all of them"
 
 // tryOneNewServer starts this version on one follower of a cluster that is too old, and then goes back.
 func (f *fleet) tryOneNewServer() {

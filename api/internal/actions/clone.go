@@ -47,7 +47,6 @@ func clone(p *params) operation {
 			selector = "Image"
 		}
 
-		// Earlier servers ignore both. They refuse File alone, but would clone the current content of a Source.
 		if p.optional("Name") != "" || p.optional("Source") != "" {
 			p.fail("parameter %s excludes Name and Source: give the volume as File", selector)
 		}

@@ -40,10 +40,10 @@ type AttachmentReading struct {
 
 	Reported bool // the gateway has recently sent the counters
 	Traffic  client.Traffic
-	Timings  latency.Timings // empty if the gateway is too old to measure them
-	Worst    latency.Worst   // likewise
-	Received time.Time       // when the counters arrived
-	Released bool            // they are final; later readings may repeat them
+	Timings  latency.Timings
+	Worst    latency.Worst
+	Received time.Time // when the counters arrived
+	Released bool      // they are final; later readings may repeat them
 }
 
 // A Sampler turns consecutive readings into frames. The zero value is ready for use.

@@ -231,12 +231,9 @@ func (c Client) call(ctx context.Context, method string, body []byte) (s Status,
 		return s, fmt.Errorf("no node replies on this machine: run the command as root, and start localsnap-node (%w)", errors.Unwrap(err))
 	}
 	defer response.Body.Close()
-	switch response.StatusCode {
-	case http.StatusOK:
+	if response.StatusCode == http.StatusOK {
 		err = json.NewDecoder(response.Body).Decode(&s)
 		return s, err
-	case http.StatusNotFound:
-		return s, errors.New("this machine's node runs an older version: restart localsnap-node")
 	}
 	text, _ := io.ReadAll(io.LimitReader(response.Body, maxMessage)) // a part is better than nothing
 	return s, errors.New(strings.TrimSpace(string(text)))
