@@ -2,6 +2,7 @@ package longjson
 
 import (
 	"bytes"
+	"encoding/json"
 	"fmt"
 	"testing"
 )
@@ -24,22 +25,30 @@ func elements(n int) (list []element) {
 
 func TestPiecesEqualTheWholeEncoding(t *testing.T) {
 	t.Parallel()
-	const decoy = `"List":[{"Name":"<0]"}`
 	for name, test := range map[string]struct {
 		reply  reply
-		pieces int
+		pieces int // at least
 	}{
 		"no list":        {reply{}, 1},
-		"a short list":   {reply{List: elements(elementsPerPiece)}, 1},
-		"a long list":    {reply{List: elements(elementsPerPiece + 1), Message: decoy}, 3},
-		"a longer list":  {reply{List: elements(2*elementsPerPiece + 2), Renamed: elements(2)}, 5},
-		"a renamed list": {reply{Renamed: elements(2 * elementsPerPiece)}, 1},
-		"many bytes":     {reply{Data: make([]byte, 2*elementsPerPiece)}, 1},
+		"a short list":   {reply{List: elements(1000), Message: "<\xff\u2028>"}, 1},
+		"a long list":    {reply{List: elements(100_000), Renamed: elements(2)}, 4},
+		"a renamed list": {reply{Renamed: elements(100_000)}, 4},
+		"many bytes":     {reply{Data: make([]byte, 2*pieceLen)}, 1},
 	} {
-		want, _ := encode(&test.reply)
+		var want bytes.Buffer
+		encoder := json.NewEncoder(&want)
+		encoder.SetEscapeHTML(false)
+		if err := encoder.Encode(&test.reply); err != nil {
+			t.Fatal(err)
+		}
+
 		pieces, err := Encode(&test.reply)
-		if got := bytes.Join(pieces, nil); err != nil || !bytes.Equal(got, want) || len(pieces) != test.pieces {
-			t.Errorf("%s: %d pieces have %d bytes, %v; want %d pieces with the %d bytes of encoding/json", name, len(pieces), len(got), err, test.pieces, len(want))
+		if got := bytes.Join(pieces, nil); err != nil || !bytes.Equal(got, want.Bytes()) {
+			t.Errorf("%s: the pieces have %d bytes, %v; want the %d bytes of encoding/json", name, len(got), err, want.Len())
+		}
+		splitsShort := want.Len() < pieceLen && len(pieces) > 1
+		if len(pieces) < test.pieces || splitsShort {
+			t.Errorf("%s: %d bytes are in %d pieces", name, want.Len(), len(pieces))
 		}
 	}
 }
