@@ -63,6 +63,14 @@ func TestKeyedCommandsOfFormat16KeepTheirResults(t *testing.T) {
 	replayKeyedLogs(t, readKeyedLogs(t, "testdata/24b04b41/keyed.gob.gz"), 16)
 }
 
+// The same holds for format 17 and version 0.14.0. That version wrote this fixture with the walks of TestAnyCommand, so
+// only some of its commands have a key. A log ends before the first command at which that version has stopped.
+func TestKeyedCommandsOfFormat17KeepTheirResults(t *testing.T) {
+	tier.Full(t)
+	t.Parallel()
+	replayKeyedLogs(t, readKeyedLogs(t, "testdata/dfd7f4a7/keyed.gob.gz"), 17)
+}
+
 func readKeyedLogs(t *testing.T, path string) (logs [][]keyedStep) {
 	must(gob.NewDecoder(bytes.NewReader(gunzip(t, path))).Decode(&logs))
 	return logs
