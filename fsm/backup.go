@@ -20,15 +20,11 @@ func (f *FSM) Backup(w io.Writer) error {
 	return f.db.writeSealed(context.Background(), w)
 }
 
-// compactBackup is like Backup, but leaves out the receipts, and the free pages, which hold remains of old records.
+// CompactBackupContext is like Backup, but leaves out the receipts, and the free pages, which hold remains of old records.
 // So the size of the copy does not depend on the requests that the cluster has served. The log cannot be replayed
 // on the copy, because without its receipt a late [Once] would take effect again.
-func (f *FSM) compactBackup(w io.Writer) error {
-	return f.CompactBackupContext(context.Background(), w)
-}
-
-// CompactBackupContext is like compactBackup, but gives up once ctx has ended. It copies the state in memory first,
-// so neither a lock nor a view of the state waits for w.
+//
+// It gives up once ctx has ended. It copies the state in memory first, so neither a lock nor a view of the state waits for w.
 func (f *FSM) CompactBackupContext(ctx context.Context, w io.Writer) error {
 	compact, err := f.compactCopy(ctx)
 	if err != nil {

@@ -2,6 +2,7 @@ package fsm
 
 import (
 	"bytes"
+	"context"
 	"fmt"
 	"maps"
 	"strings"
@@ -43,7 +44,7 @@ func TestCompactBackupIgnoresRequests(t *testing.T) {
 
 func compactBackup(f *FSM) []byte {
 	var file bytes.Buffer
-	must(f.compactBackup(&file))
+	must(f.CompactBackupContext(context.Background(), &file))
 	return file.Bytes()
 }
 

@@ -3,6 +3,7 @@ package fsm
 import (
 	"bytes"
 	"compress/gzip"
+	"context"
 	"flag"
 	"fmt"
 	"math/rand/v2"
@@ -58,7 +59,7 @@ func compressedBackupSize(f *FSM) uint64 {
 	var compressed bytes.Buffer
 	w, err := gzip.NewWriterLevel(&compressed, gzip.BestSpeed)
 	must(err)
-	must(f.compactBackup(w))
+	must(f.CompactBackupContext(context.Background(), w))
 	must(w.Close())
 	return uint64(compressed.Len())
 }

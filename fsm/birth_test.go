@@ -131,7 +131,7 @@ func TestNewRequestsPassAfterARestore(t *testing.T) {
 	do(t, f, born(t, f, "ann", "kept", nothing))
 
 	var backup bytes.Buffer
-	must(f.compactBackup(&backup))
+	must(f.CompactBackupContext(t.Context(), &backup))
 	must(CheckBackup(&backup, func(s *State) error {
 		request := once("ann", "new", nothing)
 		request.Birth, _ = s.ReceiptNumbers()

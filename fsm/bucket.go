@@ -26,6 +26,7 @@ type transaction struct {
 	guard  *bolt.Guard
 	format uint64
 	opened []*bucket
+	undo   undoLog
 
 	accesses uint64         // the records read
 	reported uint64         // the part of them that was added to a progress
@@ -64,6 +65,8 @@ func newTransaction(tx *bbolt.Tx) *transaction {
 	t.format = t.readFormat()
 	return t
 }
+
+const maxKeyLen = bbolt.MaxKeySize
 
 // These say how far a split fills a page. With bbolt's default, the pages before ascending keys would stay half empty, in
 // memory and in each Raft snapshot.
@@ -163,6 +166,7 @@ func (b *bucket) verifyGap(key []byte) {
 
 func (b *bucket) put(key, value []byte) error {
 	old, replaced := b.get(key)
+	b.tx.undo.add(earlierRecord{table: table{bucket: b}, key: key, value: old})
 	stored, sum := b.pack(key, value)
 	b.addToSum(sum - replaced)
 	b.growth += int64(recordHeaderLen+len(key)+len(stored)) - b.recordLen(key, old)
@@ -175,6 +179,7 @@ func (b *bucket) put(key, value []byte) error {
 func (b *bucket) delete(key []byte) error {
 	b.tx.guard.Path(b.name, key, true) // the commit may merge the page with its neighbors
 	old, deleted := b.get(key)
+	b.tx.undo.add(earlierRecord{table: table{bucket: b}, key: key, value: old})
 	b.addToSum(-deleted)
 	b.growth -= b.recordLen(key, old)
 	delete(b.counters, string(key))

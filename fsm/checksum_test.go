@@ -410,7 +410,7 @@ func TestChecksumMutants(t *testing.T) {
 	skip("TestVerifyFindsDamage", "verify.go", "!slices.Contains(buckets, name)", "len(all) < len(buckets)", "!bytes.Equal(parse[R](data).key(), key)")
 	edit("TestVerifyFindsDamage", "verify.go", "indexed[Snapshot](s, id)", "")
 	edit("TestIndexEntryWithoutRecord", "snapshot.go", "snapshots[i] = indexed[", "snapshots[i], _ = load[")
-	edit("TestIndexEntryWithoutRecord", "index.go", `damagef("%v", err)`, `fmt.Errorf("%w: %w", chunk.ErrDamaged, err)`)
+	edit("TestMissingRecordStopsTheEntry", "volume.go", "mustExist(err)", "must(err)")
 	skip("TestPanicIsDamageOnlyOnDamagedState", "verify.go", "!errors.Is(found, chunk.ErrDamaged)", "c.Format() < checksumFormat")
 	edit("TestWrongSpansAreNoDamage", "format.go", "s.recountSpans()", "")
 	skip("TestWrongSpansAreNoDamage", "backup.go", "s.Format() < exactSpansFormat")

@@ -122,7 +122,7 @@ func (c Tick) apply(s *State) (any, error) {
 	s.endDrafts()
 	s.expireClones(c.Time)
 	s.finishDeletes()
-	s.markLingering()
-	s.expireReceipts()
+	s.tryStep("mark", "the lingering volumes", s.markLingering)
+	s.tryStep("expire", "the receipts", s.expireReceipts)
 	return nil, nil
 }

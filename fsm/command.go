@@ -12,7 +12,7 @@ import (
 // Command is a state change. It carries every input other than the state itself: the proposer
 // chooses IDs, times and random values.
 type Command interface {
-	// apply executes the command, or returns an *Error without changing anything.
+	// apply does the command's work, or returns an *Error. [State.execute] then undoes its changes.
 	apply(s *State) (any, error)
 }
 

@@ -90,7 +90,7 @@ func TestLargeDeletionFinishesInLaterCommands(t *testing.T) {
 
 			// The work survives the loss of all servers.
 			var backup bytes.Buffer
-			must(f.compactBackup(&backup))
+			must(f.CompactBackupContext(t.Context(), &backup))
 			must(CheckBackup(&backup, func(s *State) error {
 				if !s.TrashIsBehind() {
 					t.Error("a backup does not have the remaining work")

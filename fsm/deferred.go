@@ -59,8 +59,11 @@ func (s *State) finishDeletes() {
 }
 
 // finishDelete deletes a marked volume, and reports whether that was possible.
-func (s *State) finishDelete(v Volume) bool {
-	return !s.awaitsClones(v) && s.discard(v, s.Clock()) == nil
+func (s *State) finishDelete(v Volume) (deleted bool) {
+	if s.awaitsClones(v) || s.checkDiscard(v) != nil {
+		return false
+	}
+	return s.tryStep("finish the deletion of", v.Path, func() { must(s.discard(v, s.Clock())) })
 }
 
 // awaitsClones reports whether clones, including those in /RecycleBin, postpone the deferred deletion of v.

@@ -51,9 +51,9 @@
 //
 // # Rules for commands
 //
-// A command validates its arguments, then existence, then ownership, then state. It returns an
-// [*Error] only before it has changed anything, and that error names another user's object only as
-// the command did. Commands are idempotent: repeating one that took effect returns the same result,
+// A command validates its arguments, then existence, then ownership, then state. An [*Error] undoes
+// all its changes (atomic.go), and names another user's object only as the command did.
+// Commands are idempotent: repeating one that took effect returns the same result,
 // unless that would pass old data for new (repeat.go). A copy that arrives after other commands needs [Once].
 // Paths and names are only keys, and are never used as file names.
 //
@@ -66,9 +66,9 @@
 // a new file. All other code reads and writes records through index.go and table.go. That way, each access
 // verifies its checksums, and also works on the in-memory state of a [Trial].
 //
-//   - The log: fsm.go, command.go, trait.go, admit.go, format.go, errors.go, history.go, trial.go, observe.go, interrupt.go
+//   - The log: fsm.go, command.go, trait.go, admit.go, format.go, errors.go, entryerror.go, atomic.go, history.go, trial.go, observe.go, interrupt.go
 //   - Storage: gunzip.go, database.go, pending.go, compact.go, file.go, backup.go, statesize.go, bucket.go, counters.go, checksum.go, seal.go, verify.go, check.go, checkindex.go, longlist.go, state.go
-//   - Records and indexes: table.go, index.go, rank.go, total.go, digest.go, wording.go, codec.go, copysetcache.go
+//   - Records and indexes: table.go, undolog.go, index.go, rank.go, total.go, digest.go, wording.go, codec.go, copysetcache.go
 //   - Idempotency keys: once.go, receipt.go, receiptstore.go, receiptindex.go, birth.go, repeat.go
 //   - Names: path.go, name.go, directory.go, owned.go, label.go, chown.go
 //   - Volumes: volume.go, size.go, content.go, mark.go, encryption.go, persistentvolume.go, limit.go

@@ -341,7 +341,9 @@ func (s *State) endDrafts() {
 
 	for _, id := range expired {
 		draft := s.reservation(id)
-		s.unreserve(draft)
-		s.cleanHead(draft.Volume)
+		s.tryStep("end the draft of", draft.Path, func() {
+			s.unreserve(draft)
+			s.cleanHead(draft.Volume)
+		})
 	}
 }

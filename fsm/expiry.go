@@ -266,30 +266,50 @@ func (s *State) expireClones(now uint64) {
 			continue
 		}
 
-		if v.Expiry.Disposable {
-			hadClients := !v.Expiry.Fencing && s.evictClients(&v)
-			if hadClients && !v.Expiry.Private {
-				evicted = append(evicted, v.Path)
-			}
-			if len(s.AttachmentsOf(id)) > 0 {
-				s.postponeExpiry(v)
-				continue
-			}
-			put(s, v)
-			s.changeMaker(v, ByUser, ByExpiry)
-		}
-
-		must(s.discard(v, s.Clock()))
-		if v.Expiry.Private { // each job ends this way, so it leaves no note
-			s.purgeDiscarded(id)
+		var outcome cloneExpiry
+		if !s.tryStep("expire clone", v.Path, func() { outcome = s.expireClone(v) }) {
+			v.Expiry.Fencing = false
+			s.postponeExpiry(v)
 			continue
 		}
-		deleted = append(deleted, v.Path)
+
+		if v.Expiry.Private { // each job ends this way, so it leaves no note
+			continue
+		}
+		if outcome.evicted {
+			evicted = append(evicted, v.Path)
+		}
+		if outcome.deleted {
+			deleted = append(deleted, v.Path)
+		}
 	}
 
 	const why = "When a disposable clone expires, its clients are fenced and its reservations end."
 	s.noteExpiry(Event{Severity: Note, Time: now, Why: why}, evicted, clonesEvicted)
 	s.noteExpiry(Event{Severity: Note, Time: now}, deleted, clonesExpired)
+}
+
+// A cloneExpiry is what one Tick has done to a clone.
+type cloneExpiry struct{ evicted, deleted bool }
+
+// expireClone deletes a clone that has no obstacle. A disposable one first loses its clients, which may take several Ticks.
+func (s *State) expireClone(v Volume) (outcome cloneExpiry) {
+	if v.Expiry.Disposable {
+		outcome.evicted = !v.Expiry.Fencing && s.evictClients(&v)
+		if len(s.AttachmentsOf(v.ID)) > 0 {
+			s.postponeExpiry(v)
+			return outcome
+		}
+		put(s, v)
+		s.changeMaker(v, ByUser, ByExpiry)
+	}
+
+	must(s.discard(v, s.Clock()))
+	if v.Expiry.Private {
+		s.purgeDiscarded(v.ID)
+	}
+	outcome.deleted = true
+	return outcome
 }
 
 // postponeExpiry stores v, and leaves its expiry to a later Tick.

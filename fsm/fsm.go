@@ -22,6 +22,8 @@ type FSM struct {
 	failed  atomic.Pointer[error]  // see failure
 	decoded *copysetCache
 
+	refusedStep atomic.Pointer[RefusedStep] // the last one
+
 	// admitsAll is set once Admit has seen that db has the newest format, and waits for no acceptance. That lasts: no
 	// command lowers the format, and a restore happens only before a cluster starts.
 	admitsAll atomic.Bool
@@ -61,7 +63,7 @@ func (s *State) bootstrap() {
 // Apply applies entries and returns one Result for each. It skips entries up to Applied. The state
 // is durable only after Close; until then the caller must retain the log.
 //
-// Apply stops at corruption or an unknown command, because the state would diverge from that of
+// Apply stops at corruption, an [*EntryError] or an unknown command, because the state would diverge from that of
 // other servers. Every entry that it did not apply, which always includes the last, has the cause
 // in its Result. If the failure has also undone entries of earlier calls, all later calls fail.
 func (f *FSM) Apply(entries []LogEntry) []Result {
@@ -125,11 +127,17 @@ func (f *FSM) applyEntry(e LogEntry, c Command, previous uint64) (result Result,
 	compare := false
 	err = f.change(func(s *State) error {
 		s.index = e.Index
-		result.Value, result.Err = f.applyTimed(c, s)
+		var failure error
+		if result, failure = f.applyOrFail(c, s); failure != nil {
+			return failure
+		}
 		if _, refused := errors.AsType[*Error](result.Err); result.Err != nil && !refused {
 			return fmt.Errorf("entry %d: %w", e.Index, result.Err)
 		}
 
+		if s.refusedStep != nil {
+			f.refusedStep.Store(s.refusedStep)
+		}
 		s.recordTerm(e.Term, previous)
 		s.setMeta(metaApplied, e.Index)
 		f.pending.last, compare = e.Index, s.compare

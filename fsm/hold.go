@@ -79,9 +79,11 @@ func (s *State) endHolds() {
 		return len(ended) < maxEndedHolds
 	})
 	for _, id := range ended {
-		n := s.snapshot(id)
-		n.Holds = s.held(n)
-		put(s, n)
+		s.tryStep("end the holds of snapshot", id.String(), func() {
+			n := s.snapshot(id)
+			n.Holds = s.held(n)
+			put(s, n)
+		})
 	}
 }
 

@@ -3,7 +3,6 @@ package fsm
 import (
 	"bytes"
 	"encoding/binary"
-	"fmt"
 	"iter"
 	"maps"
 	"math"
@@ -154,19 +153,6 @@ func (s *State) bucket(name string) table {
 	return table{bucket: s.transaction().bucket(name)}
 }
 
-// must panics on an error that only corruption or a bug can cause. bolt.Try converts the panic into
-// an error that stops the server, which would otherwise diverge from the others.
-func must(err error) {
-	if err != nil {
-		panic(damagef("%v", err))
-	}
-}
-
-// damagef returns a chunk.ErrDamaged. It wraps no cause, because callers would take a wrapped *Error for a refusal.
-func damagef(format string, args ...any) error {
-	return fmt.Errorf("%w: %s", chunk.ErrDamaged, fmt.Sprintf(format, args...))
-}
-
 // indexed returns the record to which an index entry refers. It panics if the record is missing.
 func indexed[R record](s *State, key []byte) R {
 	r, ok := load[R](s, key)
@@ -232,7 +218,7 @@ func put[R record](s *State, r R) {
 	s.updateTotals(old, r)
 	s.updatePlacementVersion(r)
 	s.replaceEntries(before, r.entries())
-	if t.memory != nil {
+	if t.memory != nil && isStorable(key) {
 		if decoded := cacheable(r); decoded != nil {
 			t.memory.put(key, nil, decoded)
 			return

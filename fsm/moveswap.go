@@ -107,7 +107,7 @@ func (s *State) replace(v, to Volume) {
 		}
 	}
 	for _, id := range s.uuids(byReservation, number(v.ID)) {
-		r := s.reservation(id)
+		r := indexed[Reservation](s, id[:]) // its snapshot already names to, which has no record during an adoption
 		r.Volume = to.ID
 		put(s, r)
 	}

@@ -1,9 +1,6 @@
 package fsm
 
-import (
-	"reflect"
-	"time"
-)
+import "time"
 
 // Accesses returns how many records commands and queries have read so far, including index entries and the records
 // that they have replaced. The first number grows while a command runs, so it shows whether a slow one makes progress.
@@ -19,14 +16,11 @@ func (f *FSM) TimeCommands(observe func(command string, took time.Duration)) { f
 // applyTimed applies a command, and reports its time.
 func (f *FSM) applyTimed(c Command, s *State) (any, error) {
 	if f.observe == nil {
-		return c.apply(s)
+		return s.execute(c)
 	}
 
 	began := time.Now()
-	value, err := c.apply(s)
-	if once, wraps := c.(Once); wraps {
-		c = once.Command
-	}
-	f.observe(reflect.TypeOf(c).Name(), time.Since(began))
+	value, err := s.execute(c)
+	f.observe(nameOf(c), time.Since(began))
 	return value, err
 }

@@ -82,7 +82,7 @@ func (c Once) apply(s *State) (any, error) {
 	}
 
 	s.hasClientKey = !phrase.IsAutomaticKey(c.Key)
-	value, err := c.Command.apply(s)
+	value, err := s.execute(c.Command)
 	s.hasClientKey = false
 	if c.ByPath {
 		err = errorByPath(c.Command, err)

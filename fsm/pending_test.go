@@ -73,7 +73,7 @@ func TestEachReaderSeesPendingEntries(t *testing.T) {
 		"View":          (*FSM).View,
 		"Peek":          (*FSM).Peek,
 		"Backup":        inBackup((*FSM).Backup),
-		"CompactBackup": inBackup((*FSM).compactBackup),
+		"CompactBackup": inBackup(func(f *FSM, w io.Writer) error { return f.CompactBackupContext(t.Context(), w) }),
 		"Check":         func(f *FSM, fn func(*State) error) error { return errors.Join(f.Check(), f.viewCommitted(fn)) },
 		"WriteTo": func(f *FSM, fn func(*State) error) error {
 			var copied bytes.Buffer

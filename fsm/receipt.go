@@ -68,9 +68,7 @@ func (s *State) receiptOf(c Command, value any) Receipt {
 		return Receipt{Snapshots: s.withoutLineages(value.([]Snapshot))}
 	case Clone:
 		task := value.(Task)
-		v, err := s.VolumeByID(task.Volume)
-		must(err)
-		return Receipt{UUID: task.UUID, Clone: v.FirstID(), Created: task.Time}
+		return Receipt{UUID: task.UUID, Clone: s.volume(task.Volume).FirstID(), Created: task.Time}
 	case Recover:
 		return Receipt{UUID: value.(Task).UUID}
 	case RecoverGroup:

@@ -42,6 +42,17 @@ func (x *receiptIndex) add(id receiptID, clock uint64) {
 	x.clocks[id] = clock
 }
 
+// follow updates the index after an undo has restored or deleted the receipt that has a key in the bucket.
+func (x *receiptIndex) follow(key []byte, restored bool) {
+	const prefixLen = 1 // of a receiptClass
+	clock, id := splitReceiptKey(key[prefixLen+ownerLen:])
+	if restored {
+		x.add(id, clock)
+	} else {
+		x.remove(id)
+	}
+}
+
 func (x *receiptIndex) remove(id receiptID) {
 	x.mu.Lock()
 	defer x.mu.Unlock()

@@ -173,8 +173,7 @@ func (s *State) endUndo() {
 	})
 	for _, id := range ended {
 		n := s.snapshot(id)
-		if s.unused(n) {
-			s.deleteSnapshot(n)
+		if s.unused(n) && s.tryStep("expire snapshot", n.Path+"@"+n.Name, func() { s.deleteSnapshot(n) }) {
 			continue
 		}
 		n.Until = clock + undoRetry

@@ -262,7 +262,7 @@ func (s *State) Reservations(f ReservationFilter, p Page) ([]Reservation, int, e
 func (s *State) reservation(id uuid.UUID) Reservation {
 	r, ok := load[Reservation](s, id[:])
 	if !ok {
-		must(refuse(NotExist, "reservation %s does not exist", id))
+		panic(damagef("reservation %s does not exist", id))
 	}
 	return s.complete(r)
 }

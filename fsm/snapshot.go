@@ -400,7 +400,7 @@ func (s *State) snapshotView(n Snapshot) *chunk.View {
 func (s *State) snapshot(id uuid.UUID) Snapshot {
 	n, ok := load[Snapshot](s, id[:])
 	if !ok {
-		must(refuse(NotExist, "snapshot %s does not exist", id))
+		panic(damagef("snapshot %s does not exist", id))
 	}
 	n.Path = s.volume(n.Volume).Path
 	return n

@@ -208,7 +208,7 @@ func (c CreateStandby) apply(s *State) (any, error) {
 		return nil, err
 	}
 	v, err := s.Volume(Root, r.Path)
-	must(err)
+	mustExist(err)
 	v.Mark, v.Restored = Restoring, Restored{State: Standby, Cluster: c.Cluster, Source: c.Source}
 	if r.User == Root {
 		v.Limit, v.Headroom = chunk.Limit{}, headroom{} // the parent's limit would throttle the restore
@@ -216,8 +216,20 @@ func (c CreateStandby) apply(s *State) (any, error) {
 	}
 	s.setOwner(v, c.Owner)
 	reservation, err := r.apply(s)
-	must(err)
+	must(err) // unlike a return, this undoes the new volume in every format
 	return reservation, nil
+}
+
+// MayHaveOlderServers reports whether servers of version 0.14.0 may still apply commands. Such a server stops at a
+// [CreateStandby] that [State.CheckStandbyOwner] refuses.
+func (s *State) MayHaveOlderServers() bool { return s.Format() < atomicFormat }
+
+// CheckStandbyOwner returns the refusal of c if the volume's owner is being deleted.
+func (s *State) CheckStandbyOwner(c CreateStandby) error {
+	if !owns(c.Reserve.User, c.Owner) { // the command refuses this, and reveals nothing about the owner
+		return nil
+	}
+	return s.checkNotDeleted(c.Owner)
 }
 
 // updater returns the reservation of an update, and its volume.

@@ -21,6 +21,8 @@ type State struct {
 	trash    *recordBudget // see trashBudget
 	compare  bool          // set by a command after which servers compare digests
 
+	refusedStep *RefusedStep // the last one of the command being applied
+
 	hasClientKey bool // the command being applied has an idempotency key that is not automatic; see repeat.go
 }
 

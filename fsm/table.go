@@ -7,11 +7,18 @@ import (
 )
 
 // A table is an ordered key-value map: a bucket of the file, or its in-memory replacement in a Trial.
-// Returned slices must not be modified, and are valid only as long as the State. It is not an
-// interface, so that keys and cursors can stay on the stack.
+// Returned slices must not be modified, and are valid only as long as the State. Neither may the arguments of Put and
+// Delete, which the table keeps. It is not an interface, so that keys and cursors can stay on the stack.
 type table struct {
 	bucket *bucket
 	memory *memory // used instead of bucket if not nil
+}
+
+func (t table) name() string {
+	if t.memory == nil {
+		return t.bucket.name
+	}
+	return t.memory.name
 }
 
 func (t table) Get(key []byte) (value []byte) {
@@ -25,7 +32,14 @@ func (t table) Get(key []byte) (value []byte) {
 	return nil
 }
 
+func isStorable(key []byte) bool { return len(key) > 0 && len(key) <= maxKeyLen }
+
+// Put refuses a key that bbolt cannot store. A command may have built it from a text that it has not checked.
 func (t table) Put(key, value []byte) error {
+	if !isStorable(key) {
+		return refuse(InvalidArgument, "a name in the request is empty or too long: it gives a key of %d bytes, and the limit is %d", len(key), maxKeyLen)
+	}
+
 	if t.memory == nil {
 		return t.bucket.put(key, value)
 	}
@@ -38,6 +52,7 @@ func (t table) Delete(key []byte) error {
 		return t.bucket.delete(key)
 	}
 	if i, found := t.memory.find(key); found {
+		t.memory.remember(t.memory.entries[i])
 		t.memory.entries = slices.Delete(t.memory.entries, i, i+1)
 	}
 	return nil
@@ -101,13 +116,6 @@ func (c *cursor) Next() (key, value []byte) {
 	return c.at(c.i + 1)
 }
 
-func (c *cursor) prev() (key, value []byte) {
-	if c.memory == nil {
-		return c.bolt.prev()
-	}
-	return c.at(c.i - 1)
-}
-
 func (c *cursor) at(i int) (key, value []byte) {
 	c.i = i
 	if i < 0 || i >= len(c.memory.entries) {
@@ -118,7 +126,16 @@ func (c *cursor) at(i int) (key, value []byte) {
 }
 
 // A memory is an in-memory table for a Trial. The zero value is empty.
-type memory struct{ entries []*entry }
+type memory struct {
+	name    string
+	entries []*entry
+	undo    *undoLog
+}
+
+// remember records an entry that is about to change.
+func (m *memory) remember(e *entry) {
+	m.undo.add(earlierRecord{table: table{memory: m}, key: e.key, value: e.value, decoded: e.decoded})
+}
 
 // An entry has a value in encoded or decoded form, or in both. Simulations read the same records
 // repeatedly and almost never need their JSON, so each form is computed when it is first needed.
@@ -193,5 +210,6 @@ func (m *memory) put(key, value []byte, decoded any) {
 	if !found {
 		m.entries = slices.Insert(m.entries, i, &entry{head: headOf(key), key: key})
 	}
+	m.remember(m.entries[i])
 	m.entries[i].value, m.entries[i].decoded = value, decoded
 }

@@ -47,3 +47,10 @@ func TestMemory(t *testing.T) {
 		return nil
 	})
 }
+
+func (c *cursor) prev() (key, value []byte) {
+	if c.memory == nil {
+		return c.bolt.prev()
+	}
+	return c.at(c.i - 1)
+}

@@ -161,7 +161,7 @@ func (c Delete) delete(s *State) error {
 		s.discardImages(*f.Volume)
 	}
 
-	err = s.discard(s.volume(f.Volume.ID), s.Time(c.Time, max(s.Clock(), c.Clock)))
+	err = s.atomically(func() error { return s.discard(s.volume(f.Volume.ID), s.Time(c.Time, max(s.Clock(), c.Clock))) })
 	if e, ok := err.(*Error); ok && e.Kind == UnderSnapshot && c.Deferred {
 		return s.deferDelete(*f.Volume)
 	}
@@ -405,7 +405,7 @@ func (c ExpireTrash) apply(s *State) (any, error) {
 		if s.trashBudget().exhausted() {
 			return i, nil
 		}
-		s.purgeFromTrash(id)
+		s.tryStep("purge volume", fmt.Sprint(id), func() { s.purgeFromTrash(id) })
 	}
 	return len(expired), nil
 }

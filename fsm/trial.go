@@ -7,13 +7,14 @@ type Trial struct {
 	meta, index, counts *memory // the most used of tables
 	view                State
 	applied             uint64
+	undo                undoLog
 }
 
 // NewTrial returns a Trial with the initial state.
 func NewTrial() *Trial {
 	t := &Trial{tables: make(map[string]*memory)}
 	for _, name := range bucketsOf(Format) {
-		t.tables[name] = new(memory)
+		t.tables[name] = &memory{name: name, undo: &t.undo}
 	}
 	t.meta, t.index, t.counts = t.tables[bucketMeta], t.tables[bucketIndex], t.tables[bucketCounts]
 	t.view.trial = t
@@ -44,7 +45,9 @@ func (t *Trial) Apply(c Command) (any, error) {
 		}
 	}
 	t.applied++
-	return c.apply(s)
+	value, err := s.execute(c)
+	t.view.refusedStep = s.refusedStep
+	return value, err
 }
 
 // State returns the current state, which is valid until the next command.

@@ -51,8 +51,19 @@ type deletionStep struct {
 	budget recordBudget
 }
 
-// advanceDeletion takes a step at now on the cluster clock, and at wall on the wall clock.
+// advanceDeletion takes a step at now on the cluster clock, and at wall on the wall clock. If the step is refused, the
+// deletion pauses, so that those of other users get their turns.
 func (s *State) advanceDeletion(user string, now, wall uint64) {
+	if s.tryStep("continue the deletion of user", user, func() { s.takeDeletionStep(user, now, wall) }) {
+		return
+	}
+
+	a := s.account(user)
+	a.Deletion.StepAt = now + maxPassPause
+	s.putAccount(a)
+}
+
+func (s *State) takeDeletionStep(user string, now, wall uint64) {
 	d := &deletionStep{State: s, UserDeletion: s.account(user).Deletion, user: user, budget: recordBudget{deletionRecords}}
 	d.StepAt = now
 
@@ -266,7 +277,7 @@ func (d *deletionStep) flattenForeignClones(v Volume) {
 		// The leader would cancel the flatten of an unflattenable clone, and each pass would start it again.
 		d.budget.spend(d.snapshotRecords(id))
 		if len(d.unflattenable(clone)) == 0 {
-			_, refusal := Flatten{User: Root, Path: clone.Path}.apply(d.State)
+			_, refusal := d.execute(Flatten{User: Root, Path: clone.Path})
 			d.Progressed = d.Progressed || refusal == nil
 		}
 		if d.budget.left < -deletionRecords {
@@ -279,7 +290,7 @@ func (d *deletionStep) flattenForeignClones(v Volume) {
 // It continues with the user's directories above, so that the number of passes does not grow with their depth.
 func (d *deletionStep) releaseDirectory(dir Directory) {
 	for d.budget.spend(1); dir.User == d.user && !d.ownsBelow(dir.Path); d.budget.spend(1) {
-		if dir.delete(d.State) != nil {
+		if d.atomically(func() error { return dir.delete(d.State) }) != nil {
 			dir.User = Root
 			put(d.State, dir)
 		}
@@ -287,7 +298,7 @@ func (d *deletionStep) releaseDirectory(dir Directory) {
 
 		var err error
 		dir, err = d.parent(dir.Path)
-		must(err)
+		mustExist(err)
 	}
 }
 

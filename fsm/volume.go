@@ -256,7 +256,7 @@ func (s *State) RootsFrom(from chunk.VolumeID) iter.Seq2[chunk.VolumeID, chunk.V
 // volume returns a volume that another record refers to. It panics if the volume is missing.
 func (s *State) volume(id chunk.VolumeID) Volume {
 	v, err := s.VolumeByID(id)
-	must(err)
+	mustExist(err)
 	return v
 }
 
