@@ -74,6 +74,7 @@ type scene struct {
 	*Trial
 	t       *testing.T
 	covered map[string]bool // the commands that have a row
+	behind  uint64          // the cluster has the format that is this much older than the newest
 
 	cell    string // for failures
 	v       Volume // the subject, before the cell's operation
@@ -136,7 +137,7 @@ func (s *scene) newCluster() {
 	s.refusal = nil
 	settings := DefaultSettings(id(1))
 	settings.Retention = sceneRecycleTime
-	s.do(InitCluster{Settings: settings}, Upgrade{Format: Format}, register(1, ""), register(2, "ssd"),
+	s.do(InitCluster{Settings: settings}, Upgrade{Format: Format - s.behind}, register(1, ""), register(2, "ssd"),
 		CreatePool{Name: DefaultPool, Copysets: rangeOn(1, 0, 1, 1)}, AddPool{Name: "fast", Class: "ssd", Replicas: 1, Copysets: rangeOn(2, 1, 1, 1)},
 		CreateVolume{User: "ann", Path: "/gold", Size: gib}, CreateSnapshot{User: "ann", Path: "/gold", Name: "v1", UUID: id(10)})
 }

@@ -149,9 +149,12 @@ func targets(releases []string) []target {
 		repeated("full-drives", 3, 90*time.Second, func(seed uint64) []step {
 			return []step{goTest("cmd/role", "TestFullDrives", "-fill-seed %d -fill-seeds 8", seed)}
 		}),
-		// The next five targets need no flag for the seed, because the runner also sets it in the environment.
+		// The next six targets need no flag for the seed, because the runner also sets it in the environment.
 		repeated("image-twins", 2, time.Minute, func(uint64) []step {
 			return []step{goTest("cmd/internal/backup/transfer", "TestImageVolumeAndTwin", "-twin-seeds 2 -twin-rounds 3")}
+		}),
+		repeated("any-command", 1, 70*time.Second, func(uint64) []step {
+			return []step{goTest("fsm", "TestAnyCommand", "-any-commands 500000")}
 		}),
 		repeated("churn", 1, 20*time.Second, func(uint64) []step {
 			return []step{goTest("cluster", "TestChurn", "-churns 10")}
