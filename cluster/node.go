@@ -242,6 +242,9 @@ func (n *Node) Peek(fn func(*fsm.State) error) error {
 	return n.stateError(n.state.Peek(fn))
 }
 
+// RefusedStep returns the last step of a background command that this member has seen refused, if there is one.
+func (n *Node) RefusedStep() (fsm.RefusedStep, bool) { return n.state.RefusedStep() }
+
 // stateError returns the error of an access to the state. Corruption stops this member, so the error
 // then also tells the caller to ask the next leader.
 func (n *Node) stateError(err error) error {

@@ -85,6 +85,10 @@ func (l *leader) execute(ctx context.Context, command fsm.Command, keyed keying)
 		if err := l.chunkservers.checkHeaderForReserve(ctx, c); err != nil {
 			return nil, err
 		}
+	case fsm.CreateStandby:
+		return l.createStandby(ctx, c, keyed)
+	case fsm.DeleteUser:
+		return l.deleteUser(ctx, keyed(c))
 	case fsm.SnapshotMove:
 		return l.snapshotMove(ctx, c)
 	case fsm.AdvanceMove:

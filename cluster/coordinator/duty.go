@@ -50,6 +50,7 @@ func (l *leader) duties() []duty {
 		{name: "expire_leases", period: timebudget.LeaseReview, wakeup: l.onChange(), pass: l.gateways.expire, harmless: true},
 		{name: "expire_recycle_bin", period: time.Second, wakeup: l.onChange(), pass: l.scheduler.expireTrash},
 		{name: "delete_users", period: time.Second, wakeup: l.onChange(), pass: l.scheduler.advanceUserDeletion},
+		{name: "check_background_steps", period: time.Second, pass: l.scheduler.checkSteps, harmless: true},
 		{name: "sweep", period: time.Second, wakeup: l.onChange(), pass: l.scheduler.sweep},
 		{name: "start_scheduled_snapshots", period: time.Second, wakeup: l.schedules.wakeup, pass: l.schedules.begin},
 		{name: "prune_removed_schedules", period: time.Second, pass: l.scheduler.pruneUnscheduled},

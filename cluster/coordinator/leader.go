@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/google/uuid"
+	"golang.org/x/sync/semaphore"
 
 	"github.com/localsnap/localsnap/chunkserver/chunk"
 	"github.com/localsnap/localsnap/chunkserver/wire"
@@ -31,6 +32,8 @@ type leader struct {
 	plainTexts       *plainTexts   // encrypted volumes without a LUKS header
 	nodes            *machines     // nodes, drives and their jobs
 	election         *election     // the note about this term's start
+
+	userDeletions *semaphore.Weighted // see createStandby
 }
 
 // newLeader starts a term. A cluster's first term assigns the cluster ID.
@@ -45,7 +48,7 @@ func newLeader(ctx context.Context, cfg Config) (*leader, error) {
 		ctx: ctx, node: cfg.Node, log: cfg.Log, cluster: value.(fsm.Settings).Cluster, stateLimit: cfg.StateLimit,
 		wakeWanted: make(chan struct{}, 1), conns: make(map[*wire.Conn]struct{}),
 	}
-	l := &leader{term: t, undo: cfg.Undo}
+	l := &leader{term: t, undo: cfg.Undo, userDeletions: semaphore.NewWeighted(1)}
 	l.chunkservers = newChunkservers(t, fleet.Config{
 		Copies: copies, Copysets: poolSize, ReplicasPerDisk: replicasPerDisk,
 		Patience: cfg.Patience, ReplaceAfter: cfg.ReplaceAfter, Gather: cfg.Gather,

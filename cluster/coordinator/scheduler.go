@@ -16,6 +16,8 @@ type scheduler struct {
 	writers      *writers
 
 	backlog []chunk.VolumeID // a recent result of fsm.State.Due; owned by due
+
+	warnedOfStep string // the last refused step in the log; owned by checkSteps
 }
 
 // sweepPeriod is the minimum interval between sweeps. It is a trade-off: a volume that stays

@@ -132,7 +132,7 @@ func (v *views) snapshotStates(path string) map[string]client.SnapshotStatus {
 func (v *views) expectOnlyHarmlessDuties() {
 	v.t.Helper()
 	harmless := strings.Fields(`stay_awake reconcile_copysets probe_lost_drives advance_clock record_positions expire_leases
-		measure_space verify_restored_volumes fence_restored_volumes continue_node_jobs find_plain_text note_election`)
+		measure_space verify_restored_volumes fence_restored_volumes continue_node_jobs check_background_steps find_plain_text note_election`)
 
 	duties, err := v.servers[v.leader()].server.coordinator.Duties()
 	v.must(err, "list the duties")
