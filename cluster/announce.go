@@ -23,14 +23,17 @@ type farewell struct {
 func faultText(err error) string { return fmt.Sprintf("%.1000v", err) }
 
 // Diagnose describes the error that has stopped the member c, if its directory is damaged or disagrees with the
-// other members. It returns nil for any other error.
+// other members, or if it cannot apply an entry. It returns nil for any other error.
 func Diagnose(c Config, err error) *inventory.ServerDamage {
 	damage, damaged := errors.AsType[*DamageError](err)
+	bug, isBug := errors.AsType[*BugError](err)
 	self, _ := find(c.Servers, c.ID)
 	d := &inventory.ServerDamage{Server: c.ID, Address: self.API, Dir: absolute(c.Dir)}
 	switch {
 	case errors.Is(err, ErrRestart):
 		return nil
+	case isBug:
+		d.Fault, d.Entry, d.Command, d.AllVoters = faultText(errors.New(bug.fault())), bug.Entry, bug.Command, bug.AllVoters
 	case damaged:
 		d.File, d.Fault, d.Stalled = absolute(damage.Path), faultText(damage.Err), damage.stalled()
 	case errors.As(err, new(disagreement)):

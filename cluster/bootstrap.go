@@ -41,6 +41,7 @@ func (r Restore) bootstrap(from string, revival fsm.Revive) (err error) {
 		return err
 	}
 	c = c.withDefaults()
+	c.beforeEntry = r.BeforeEntry
 	dir := filepath.Clean(c.Dir)
 	if _, missing := os.Lstat(dir); errors.Is(missing, fs.ErrNotExist) {
 		defer func() {
@@ -139,6 +140,8 @@ func begin(c Config, from string, revival fsm.Revive) (source RestoredState, _ e
 	if err := errors.Join(err, state.Discard()); err != nil {
 		return source, err
 	}
+
+	c.beforeEntry = 0 // the new member has a log of its own
 	f, err := openFiles(c)
 	if err != nil {
 		return source, err
@@ -151,6 +154,9 @@ func (c Config) openSource(from string) (*fsm.FSM, error) {
 	info, err := os.Stat(from)
 	if err != nil {
 		return nil, err
+	}
+	if !info.IsDir() && c.beforeEntry != 0 {
+		return nil, errors.New("a backup has no log, so its restore cannot end before an entry: name a server's directory")
 	}
 	if !info.IsDir() {
 		return openBackup(from)
@@ -241,18 +247,34 @@ func (c Config) saveSurvivor(path, dir string) (err error) {
 	if err != nil {
 		return err
 	}
-	return errors.Join(f.replayAll(state), state.Close())
+	if err := errors.Join(f.asBug(c, f.replayAll(state)), state.Close()); err != nil {
+		return err
+	}
+
+	if c.beforeEntry != 0 {
+		return f.checkFails(path, c.beforeEntry)
+	}
+	return nil
 }
 
 // checkNoMemberReachable returns an error if any other member in the log is reachable.
 func (f *files) checkNoMemberReachable(c Config) error {
+	members, err := f.members(c)
+	if err != nil {
+		return err
+	}
+	isSelf := func(m raft.Server) bool { return string(m.ID) == c.ID }
+	return c.checkUnreachable(slices.DeleteFunc(members, isSelf))
+}
+
+// members returns the newest membership in the log of a member that does not run.
+func (f *files) members(c Config) ([]raft.Server, error) {
 	_, transport := raft.NewInmemTransport("")
 	members, err := raft.GetConfiguration(c.raft(nil), &machine{state: f.state, disk: f.disk}, f.disk, f.disk, f.snapshots, transport)
 	if err != nil {
-		return fmt.Errorf("read the membership: %w", err)
+		return nil, fmt.Errorf("read the membership: %w", err)
 	}
-	isSelf := func(m raft.Server) bool { return string(m.ID) == c.ID }
-	return c.checkUnreachable(slices.DeleteFunc(members.Servers, isSelf))
+	return members.Servers, nil
 }
 
 // checkUnreachable returns an error if one of the members accepts a connection.

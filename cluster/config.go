@@ -66,6 +66,8 @@ type Config struct {
 	disk    func(disk) disk                         // wraps the log store, for fault injection in tests
 	machine func(raft.BatchingFSM) raft.BatchingFSM // wraps the state machine, for tests that observe it
 	format  uint64                                  // newest format that the member reports; default fsm.Format, lower in tests
+
+	beforeEntry uint64 // see Restore.BeforeEntry
 }
 
 // Validate returns an error for the first invalid field of c.

@@ -10,6 +10,7 @@ import (
 
 	"github.com/localsnap/localsnap/chunkserver/chunk"
 	"github.com/localsnap/localsnap/chunkserver/inventory"
+	"github.com/localsnap/localsnap/fsm"
 )
 
 // DamageError means that a file of the member is corrupt or lost, or that its disk fails or hangs.
@@ -68,9 +69,10 @@ func (e corruptState) Error() string {
 
 func (e corruptState) Unwrap() []error { return []error{e.cause, ErrRestart} }
 
-// checkState returns the error of an access to the state, and stops the member if it is corruption.
+// checkState returns the error of an access to the state, and stops the member if it is corruption. It leaves the
+// failure of an entry to [machine.stopAt], which has more to do first.
 func (g *guard) checkState(err error) error {
-	if errors.Is(err, chunk.ErrDamaged) {
+	if errors.Is(err, chunk.ErrDamaged) && !errors.As(err, new(*fsm.EntryError)) {
 		g.fail(corruptState{err})
 	}
 	return err

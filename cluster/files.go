@@ -30,7 +30,8 @@ type files struct {
 	directory uuid.UUID // permanent ID of the directory
 	kept      roster    // the persisted roster at the time of opening
 
-	bootstrapped bool // whether openFiles created the log of a new cluster
+	beforeEntry  uint64 // see Config
+	bootstrapped bool   // whether openFiles created the log of a new cluster
 }
 
 // openFiles opens a member's directory, creating it if necessary.
@@ -50,7 +51,7 @@ func openFiles(c Config) (_ *files, err error) {
 		c.Log.Warn("cluster: the log's journal was damaged, but its second copy has replaced what was lost: check the disk", "file", journalPath(c), "places", bad)
 	}
 
-	f := &files{disk: newGuard(c.disk(db), logPath(c), c.DiskTimeout), room: newCopyRoom(), logger: c.Log}
+	f := &files{disk: newGuard(c.disk(db), logPath(c), c.DiskTimeout), room: newCopyRoom(), logger: c.Log, beforeEntry: c.beforeEntry}
 	defer func() {
 		if err != nil {
 			err = errors.Join(err, f.Close())
@@ -89,6 +90,8 @@ var (
 	keyEnded     = []byte("localsnap ended")     // the fatal error, if an operator must inspect the directory
 	keyMarked    = []byte("localsnap marked")    // see guard.marked
 	keyTested    = []byte("localsnap tested")    // never read; see Node.testDisk
+
+	keyFailedEntry = []byte("localsnap failed entry") // the index of the last entry whose command has panicked; see bug.go
 )
 
 // checkOwner verifies that the directory belongs to this member and that the member was not
@@ -168,6 +171,9 @@ func (f *files) reconcile(c Config) error {
 		return &DamageError{Path: snapshotsPath(c), Err: lost}
 	}
 
+	if err := f.recallFailedEntry(last); err != nil {
+		return err
+	}
 	if err := f.openState(c, snapshot); err != nil {
 		return fileError(statePath(c), err)
 	}

@@ -93,7 +93,7 @@ func (m *machine) ApplyBatch(logs []*raft.Log) []any {
 	results := m.state.Apply(entries)
 	m.wakeWaiters()
 	if err := fatalResult(results); err != nil {
-		m.disk.fail(m.disk.checkState(fmt.Errorf("apply commands: %w", err)))
+		m.fail(fmt.Errorf("apply commands: %w", err))
 		return responses
 	}
 	for i, l := range logs {
@@ -102,6 +102,15 @@ func (m *machine) ApplyBatch(logs []*raft.Log) []any {
 		}
 	}
 	return responses
+}
+
+// fail stops the member after the state machine has failed.
+func (m *machine) fail(err error) {
+	if failure, ofEntry := errors.AsType[*fsm.EntryError](err); ofEntry {
+		m.stopAt(failure, err)
+		return
+	}
+	m.disk.fail(m.disk.checkState(err))
 }
 
 // maxApplyLimits bounds the time for one batch of commands that makes progress, in multiples of the disk's limit.

@@ -27,6 +27,10 @@ type Restore struct {
 	Member       Config
 	Source       string // the backup or the directory that the operator has named
 	Chunkservers int    // see [fsm.Revive]
+
+	// BeforeEntry, if not 0, is an entry in the directory's log that fails with a [BugError]. The restore omits that
+	// entry and all later ones.
+	BeforeEntry uint64
 }
 
 // A restoreRecord describes the restore that has created a directory.
@@ -51,6 +55,7 @@ func (s RestoredState) PredatesLiveness() bool { return s.Format < fsm.LivenessF
 type restoreInput struct {
 	Server       Server
 	Chunkservers int
+	BeforeEntry  uint64 `json:",omitempty"`
 	Checksum     string // see sourceChecksum
 }
 
@@ -83,7 +88,7 @@ func (r Restore) Restored() (RestoredState, error) {
 
 func (r Restore) input() restoreInput {
 	self, _ := find(r.Member.Servers, r.Member.ID)
-	return restoreInput{Server: self, Chunkservers: r.Chunkservers, Checksum: sourceChecksum(r.Source)}
+	return restoreInput{Server: self, Chunkservers: r.Chunkservers, BeforeEntry: r.BeforeEntry, Checksum: sourceChecksum(r.Source)}
 }
 
 // writeRecord stores the record in dir. The restore must have closed its source, because opening a member's

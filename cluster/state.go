@@ -7,6 +7,7 @@ import (
 	"path/filepath"
 
 	"github.com/hashicorp/raft"
+	raftboltdb "github.com/hashicorp/raft-boltdb/v2"
 
 	"github.com/localsnap/localsnap/fsm"
 )
@@ -45,7 +46,7 @@ func (f *files) openState(c Config, snapshot raft.SnapshotMeta) error {
 		}
 		return f.replayCommitted(state, snapshot)
 	})
-	return err
+	return f.asBug(c, err)
 }
 
 // closeState closes the state, if it is open.
@@ -62,6 +63,19 @@ func (f *files) closeState() {
 // But an outdated state rejects a leader that has rejoined with a new directory since.
 func (f *files) replayCommitted(state *fsm.FSM, snapshot raft.SnapshotMeta) error {
 	return f.replay(state, max(state.Applied(), snapshot.Index)+1, f.disk.committed.Load())
+}
+
+// recallFailedEntry makes the replay include the last entry that has failed. The log's marks may not call it committed,
+// because the member has stored no entry since.
+func (f *files) recallFailedEntry(lastIndex uint64) error {
+	failed, err := f.disk.GetUint64(keyFailedEntry)
+	if errors.Is(err, raftboltdb.ErrKeyNotFound) {
+		return nil
+	}
+	if err == nil && failed <= lastIndex {
+		f.disk.commits(failed)
+	}
+	return err
 }
 
 // reachSnapshot replaces a state that is older than the newest snapshot, because Raft resumes after
@@ -81,8 +95,16 @@ func (f *files) reachSnapshot(state *fsm.FSM, snapshot raft.SnapshotMeta) error 
 	return nil
 }
 
-// replay applies the commands among the log entries first to last.
+// replay is apply, but ends early for a restore that must end before an entry.
 func (f *files) replay(state *fsm.FSM, first, last uint64) error {
+	if f.beforeEntry != 0 {
+		last = min(last, f.beforeEntry-1)
+	}
+	return f.apply(state, first, last)
+}
+
+// apply applies the commands among the log entries first to last.
+func (f *files) apply(state *fsm.FSM, first, last uint64) error {
 	for next := first; next <= last; {
 		var batch []fsm.LogEntry
 		for ; next <= last && len(batch) < replayBatch; next++ {

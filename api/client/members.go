@@ -94,12 +94,18 @@ type ServerDamage struct {
 	Dir     string // absolute path of its directory
 
 	// File is the absolute path that is corrupt, lost, unreadable, unwritable or hanging. It is empty if the
-	// files are intact, but their metadata differs from that of the other servers.
+	// files are intact, but their metadata differs from that of the other servers, or if Entry is set.
 	File  string `json:",omitempty"`
 	Fault string // the error
 
 	// Stalled means that the disk only fails to respond. The server returns by itself when the disk does.
 	Stalled bool `json:",omitempty"`
+
+	// Entry is the index of a log entry that the server cannot apply, probably because of a bug of localsnap. The files
+	// are intact then, and File is empty.
+	Entry     uint64 `json:",omitempty"`
+	Command   string `json:",omitempty"` // the kind of that entry's command
+	AllVoters bool   `json:",omitempty"` // each voter has stopped at that entry
 }
 
 // ServerRole is a metadata server's role in Raft.

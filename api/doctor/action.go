@@ -38,12 +38,15 @@ const (
 	Lost     Case = "lost"     // the role and its disk are permanently lost
 	Replaced Case = "replaced" // the role's disk is no longer trusted
 	Alone    Case = "alone"    // the cluster has no other intact metadata server
+	Unfixed  Case = "unfixed"  // no version fixes the bug that has stopped the servers
 )
 
 func (c Case) text() string {
 	switch c {
 	case Lost:
 		return "if it is permanently lost"
+	case Unfixed:
+		return "if you cannot wait for such a version"
 	case Alone:
 		return "if the cluster has no other intact server"
 	}

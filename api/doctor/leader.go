@@ -294,5 +294,6 @@ func DownTitles(server string) []string {
 	return []string{
 		serverKey(client.Server{ID: server}) + " is down", nodeKey(client.Node{Name: server}) + " is down",
 		damageTitle(&client.ServerDamage{Server: server}), damageTitle(&client.ServerDamage{Server: server, Stalled: true}),
+		damageTitle(&client.ServerDamage{Server: server, Entry: 1}),
 	}
 }

@@ -25,6 +25,9 @@ const lostServersPage = "docs/protect/lost-metadata-servers.md"
 
 // damageState continues the name of a damaged server.
 func damageState(d *client.ServerDamage) string {
+	if isBug(d) {
+		return bugState(d)
+	}
 	if d.File == "" {
 		return "has stopped, because its metadata in " + quote.Word(d.Dir) + " differs from that of the other servers"
 	}
@@ -46,6 +49,9 @@ func damageTitle(d *client.ServerDamage) string {
 	server := serverKey(client.Server{ID: d.Server})
 	if d.Stalled {
 		return "the disk of " + server + " stalls"
+	}
+	if isBug(d) {
+		return server + " cannot apply a log entry"
 	}
 	return server + " is damaged"
 }
@@ -89,6 +95,10 @@ func (e *examination) damagedServer(d *client.ServerDamage, at install) Finding 
 	if !e.isFormerMember(d.Server) {
 		removal = steps(removeServer(d.Server))
 	}
+	inspection := steps(at.inspectDamage(d))
+	if isBug(d) && removal == nil { // a restore has dropped it, so no version would bring it back
+		inspection = nil
+	}
 
 	replacement := slices.Concat(steps(at.pause()), removal, steps(e.setAside(at, d.Dir)), at.rejoin(others))
 	if at.manager == kubernetes { // a pod cannot be stopped, but its server does not start on an emptied directory
@@ -97,7 +107,7 @@ func (e *examination) damagedServer(d *client.ServerDamage, at install) Finding 
 	return Finding{
 		Key: serverKey(client.Server{ID: d.Server}), Severity: Problem, Title: damageTitle(d), What: damageSummary(d),
 		Why:     damageError(d) + " The other servers continue, and data drives are not affected. " + MayFail(e.Servers.MayFail),
-		Actions: awaitStalls(append(steps(at.inspectDamage(d)), allIn(Replaced, replacement)...), d),
+		Actions: awaitStalls(append(inspection, allIn(Replaced, replacement)...), d),
 	}
 }
 
@@ -123,6 +133,10 @@ func (e *examination) damagedQuorum(q client.QuorumReply) (f Finding, found bool
 
 	f.What = noLeader + ": " + strings.Join(causes, "; ")
 	f.Why = strings.Join(faults, " ") + " Without a leader, no volume can be created, opened or deleted, and no server can be removed."
+	if slices.ContainsFunc(damaged, isBug) {
+		f.Actions = slices.Concat(steps(installFix), start, steps(notAllStopped))
+		return f, true
+	}
 	if len(start) > 0 {
 		f.Actions = slices.Concat(start, awaitStalls(f.Actions, damaged...), steps(wait("keep the damaged directory, and check again when the other servers run", "localsnap doctor"), restoreLast))
 		return f, true
@@ -204,6 +218,8 @@ func checkLocalDamage(e *examination) {
 		case slices.ContainsFunc(e.entries, named), slices.ContainsFunc(e.Servers.Servers, listed):
 		case e.Refusal == nil: // it has been removed, but still has its directory
 			e.add(e.damagedServer(&d, at))
+		case isBug(&d):
+			e.add(e.stoppedByBug(&d, at))
 		default:
 			e.add(e.damagedAlone(&d, at))
 		}
@@ -253,6 +269,9 @@ func (e *examination) restoreFromNewest(at install, s client.Server, dir string)
 
 // inspectDamage returns the step that precedes the replacement of a server.
 func (i install) inspectDamage(d *client.ServerDamage) Action {
+	if isBug(d) {
+		return installFix
+	}
 	if d.File == "" {
 		return hand(`choose whose metadata to keep; see "A server disagrees with the others" in ` + lostServersPage)
 	}

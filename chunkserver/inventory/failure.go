@@ -27,7 +27,10 @@ type ServerDamage struct {
 	Dir             string
 	File            string `json:",omitempty"`
 	Fault           string
-	Stalled         bool `json:",omitempty"`
+	Stalled         bool   `json:",omitempty"`
+	Entry           uint64 `json:",omitempty"`
+	Command         string `json:",omitempty"`
+	AllVoters       bool   `json:",omitempty"`
 }
 
 // A StallError means that a metadata server's disk has not completed an operation in time. The files may be intact.

@@ -79,6 +79,8 @@ type clusterRestore struct {
 	Salvage bool `help:"Accept a damaged directory. Take its newest intact state, and the later changes that are proven to be committed."`
 	DryRun  bool `help:"Only print the last log entry and the time of a backup, or of what --salvage would take from a directory."`
 	Force   bool `help:"With --salvage, do not ask whether all other servers are stopped if the damage hides their addresses."`
+
+	BeforeEntry uint64 `placeholder:"N" help:"Omit this log entry and all later ones, because a bug stops all servers at it. localsnap doctor names the entry."`
 }
 
 func (*clusterRestore) Help() string {
@@ -102,6 +104,9 @@ docs/protect/lost-metadata-servers.md describes the full procedure. For example:
 func (*clusterRestore) needsNoCluster() bool { return true }
 
 func (c *clusterRestore) Validate() error {
+	if c.BeforeEntry != 0 && (c.Salvage || c.DryRun) {
+		return errors.New("--before-entry restores an intact directory, so it cannot be combined with --salvage or --dry-run")
+	}
 	if c.DryRun {
 		return nil
 	}
@@ -155,6 +160,10 @@ func (c *clusterRestore) Run(ctx context.Context, a *access) error {
 	if damage, damaged := errors.AsType[*cluster.DamageError](err); damaged {
 		return fmt.Errorf("cannot restore from %s: %w; use an intact server or, if there is none, compare all directories and the latest backup with --dry-run, and then use --salvage", c.From, damage.Err)
 	}
+	if bug, isBug := errors.AsType[*cluster.BugError](err); isBug {
+		return fmt.Errorf("cannot restore all of %s: log entry %d (%s) fails, probably because of a bug of localsnap: %s; "+
+			"install a version that fixes it or, only if no server has applied that entry, add --before-entry %[2]d", c.From, bug.Entry, bug.Command, bug.Cause)
+	}
 	return err
 }
 
@@ -163,7 +172,7 @@ func (c *clusterRestore) member(a *access) cluster.Config {
 }
 
 func (c *clusterRestore) request(a *access) cluster.Restore {
-	return cluster.Restore{Member: c.member(a), Source: c.From, Chunkservers: c.Chunkservers}
+	return cluster.Restore{Member: c.member(a), Source: c.From, Chunkservers: c.Chunkservers, BeforeEntry: c.BeforeEntry}
 }
 
 // restore creates the new server from a backup or an intact directory.

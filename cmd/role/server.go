@@ -170,6 +170,7 @@ func (s *Server) open(ctx context.Context) (err error) {
 	config := s.membership(ctx)
 	config.Listener, config.Dial = s.Identity.Listen(raft, identity.Server), s.network.dialer(s.Identity, identity.Server)
 	if s.node, err = cluster.Open(config); err != nil {
+		s.askVotersIfBug(ctx, config, err)
 		return err
 	}
 	s.damage.found.Store(nil)

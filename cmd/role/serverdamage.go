@@ -94,6 +94,25 @@ func (r *damageRecord) save() {
 	}
 }
 
+// askVotersIfBug completes the error of a start that a log entry has failed. doctor advises a restore only if all voters
+// have stopped at that entry, and no other process could tell it.
+func (s *Server) askVotersIfBug(ctx context.Context, member cluster.Config, err error) {
+	bug, isBug := errors.AsType[*cluster.BugError](err)
+	if !isBug {
+		return
+	}
+	hangUp(s.api, s.control) // so that no client waits for this server meanwhile
+
+	self, _ := s.Self()
+	raft, err := s.network.listenOnPaths(bindAddress(self.At.Raft(), s.AllAddresses))
+	if err != nil {
+		s.log.Warn("cannot ask the other servers whether they have stopped too", "err", err)
+		return
+	}
+	member.Listener = s.Identity.Listen(raft, identity.Server)
+	bug.AskVoters(ctx, member)
+}
+
 // announcer returns the configuration with which the node announces the damage of its server.
 func (n *Node) announcer() cluster.Config {
 	config := n.Server.member()
