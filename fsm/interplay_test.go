@@ -244,19 +244,9 @@ func (s *scene) checkInvariants() {
 // playHarmless plays an automatic step, and checks that each volume keeps its data and its time in the recycle bin.
 func (s *scene) playHarmless(step act) {
 	volumes := s.volumes()
-	sources := make(map[uuid.UUID]Volume) // by the parent of a clone
-	for _, v := range volumes {
-		if v.Parent != uuid.Nil {
-			sources[v.Parent] = s.State().volume(s.State().snapshot(v.Parent).Volume)
-		}
-	}
 	step.play(s)
 
 	state := s.State()
-	goesWithSource := func(clone Volume) bool { // see trashedsource.go
-		source := sources[clone.Parent].Trash
-		return source != nil && !source.Kept && state.TimeLeft(*source, 0) == 0
-	}
 	for _, before := range volumes {
 		after, exists := s.current(before)
 		timeIsUp := before.Trash != nil && state.TimeLeft(*before.Trash, 0) == 0
@@ -266,7 +256,6 @@ func (s *scene) playHarmless(step act) {
 		switch {
 		case timeIsUp:
 		case before.Expiry.Private && mayBeRecycled: // it bypasses the recycle bin
-		case !exists && before.Trash != nil && before.Trash.Kept && goesWithSource(before):
 		case !exists:
 			harm = "destroys"
 		case after.Parent != uuid.Nil && state.snapshot(after.Parent).Status == SnapshotDeleting:

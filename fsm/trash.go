@@ -27,6 +27,7 @@ type Trash struct {
 	// Condemned is set if its purge waits for that of its clones; see condemned.go.
 	Condemned bool `json:",omitempty"`
 	// Kept is set by a restore of the metadata. The lost history may have restored the volume, so it does not expire.
+	// The deleted source of such a clone gets it too; see trashedsource.go.
 	Kept bool `json:",omitempty"`
 }
 
@@ -80,7 +81,8 @@ type RestoreFile struct {
 
 // ExpireTrash starts purging up to 1,000 volumes whose deletion time plus Trash.Extra is at or before
 // a given time, oldest first. Its value is their number, an int. From format 15 on, it first continues the work of
-// [State.TrashIsBehind], and stops earlier if that or the volumes' snapshots use up its budget.
+// [State.TrashIsBehind], and stops earlier if that or the volumes' snapshots use up its budget. From format 18 on,
+// it sets Trash.Kept instead for the source of a clone that does not expire.
 type ExpireTrash struct {
 	Before uint64 // microseconds since the epoch
 	Clock  uint64 `json:",omitempty" since:"3,drop"` // the same cutoff on the cluster clock
@@ -405,7 +407,11 @@ func (c ExpireTrash) apply(s *State) (any, error) {
 		if s.trashBudget().exhausted() {
 			return i, nil
 		}
-		s.tryStep("purge volume", fmt.Sprint(id), func() { s.purgeFromTrash(id) })
+		s.tryStep("purge volume", fmt.Sprint(id), func() {
+			if !s.keepForClones(id) {
+				s.purgeFromTrash(id)
+			}
+		})
 	}
 	return len(expired), nil
 }

@@ -103,6 +103,32 @@ func TestPurgeOfASourcePurgesItsDeletedClones(t *testing.T) {
 	}
 }
 
+// The lost history may have restored and used a clone that a restore of the metadata finds in the recycle bin.
+func TestKeptCloneKeepsItsSourcesFromFormat18(t *testing.T) {
+	t.Parallel()
+	for format, want := range map[uint64]int{17: 0, 18: 3} {
+		f := withSource(t, 17)
+		addTestPool(t, f)
+		do(t, f, cloneOf("/source", "", "/child"), cloneOf("/child", "", "/grandchild"), cloneOf("/source", "", "/other"),
+			Delete{User: "ann", Path: "/grandchild"}, Revive{Time: 1 << 40, Chunkservers: 2, Restore: true}, AcceptRestoredAccess{})
+		for _, a := range ask(t, f, func(s *State) ([]Attachment, error) { return s.Attachments(), nil }) {
+			do(t, f, Detach{Attachment: a.ID})
+		}
+		do(t, f, Delete{User: "ann", Path: "/other", Clock: 10}, Delete{User: "ann", Path: "/child", Clock: 20})
+		source := deleteToTrash(t, f, Delete{Path: "/source", Clock: 10}) // it expires before the child
+
+		do(t, f, Upgrade{Format: format}, ExpireTrash{Clock: 10}, ExpireTrash{Clock: 20})
+		if n := trashed(t, f); n != want {
+			t.Fatalf("in format %d, %d volumes are left in the recycle bin, want %d", format, n, want)
+		}
+
+		do(t, f, Delete{User: "ann", Path: source})
+		if n := trashed(t, f); n != 0 {
+			t.Errorf("in format %d, the second deletion of the source leaves %d volumes", format, n)
+		}
+	}
+}
+
 func TestFormat15PurgesDeletedClonesWithTheDeletion(t *testing.T) {
 	t.Parallel()
 	f := withSource(t, trashedSourceFormat-1)
