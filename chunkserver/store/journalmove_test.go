@@ -127,8 +127,18 @@ func TestInterruptedStopAndStart(t *testing.T) {
 	eachStep(t, ssd, func(r *deviceRig, arm func(), rng *rand.Rand) {
 		arm()
 		err := r.Close()
-		if err == nil && r.failure() == errClosed && r.saved().OnDevice() {
-			r.t.Fatal("the drive needs its device after a clean stop")
+		stoppedCleanly := err == nil && r.failure() == errClosed
+		expectNoDevice := func() {
+			if stoppedCleanly && r.saved().OnDevice() {
+				r.t.Fatal("the drive needs its device after a clean stop")
+			}
+		}
+
+		// The power can fail in a step that the stop does not depend on. The drive is then readable only after the crash.
+		_, unreadable := layout.ParseFormat(r.disks[""])
+		powerIsOff := errors.Is(unreadable, vfstest.ErrPowerLoss)
+		if !powerIsOff {
+			expectNoDevice()
 		}
 		if err == nil {
 			if s, err := Open("", r.opts); err == nil {
@@ -136,6 +146,10 @@ func TestInterruptedStopAndStart(t *testing.T) {
 			}
 		}
 		r.crash(rng)
+		if powerIsOff {
+			expectNoDevice()
+		}
+
 		r.absent.Store(!r.saved().OnDevice() && rng.IntN(2) == 0)
 		r.open()
 		r.absent.Store(false)
