@@ -189,7 +189,7 @@ func jobExpiryText(j client.BackupJob) string {
 
 // expiryCommand returns the command that permits an expiry in the allow-list, and gives it to a job.
 func expiryCommand(job, repository, duration string) string {
-	return fmt.Sprintf("localsnap backup job set %s %s --expire-deleted %s", argument(job), argument(repository), duration)
+	return fmt.Sprintf("localsnap backup job set %s %s --expire-deleted %s", argument(job), argument(repository), argument(duration))
 }
 
 // jobName is the argument of the commands that act on one job.
