@@ -146,6 +146,20 @@ func TestRefusedStepBlocksNoOther(t *testing.T) {
 	})
 }
 
+func TestPostponedPurgeIsNotDue(t *testing.T) {
+	inBothFormats(t, func(t *testing.T, f *FSM, _ uint64) {
+		const cutoff = 1000
+		v := do(t, f, CreateVolume{User: "ann", Path: "/stuck", Size: gib}).(Volume)
+		do(t, f, Delete{User: "ann", Path: v.Path})
+		executeFunc(f, func(s *State) error { s.postponePurge(v.ID, cutoff); return nil })
+
+		early, later := do(t, f, ExpireTrash{Clock: cutoff}), do(t, f, ExpireTrash{Clock: cutoff + purgeRetry})
+		if early != 0 || later != 1 {
+			t.Errorf("%v volumes expire at the cutoff, and %v after the pause", early, later)
+		}
+	})
+}
+
 func TestKeyThatBboltRejectsIsRefused(t *testing.T) {
 	inBothFormats(t, func(t *testing.T, f *FSM, _ uint64) {
 		long := RecordEvents{Events: []Event{{What: "x"}}, Actor: strings.Repeat("x", maxKeyLen)}
@@ -178,12 +192,18 @@ func TestMissingRecordStopsTheEntry(t *testing.T) {
 }
 
 func TestAdoptionKeepsTheReservationOfASnapshot(t *testing.T) {
-	inBothFormats(t, func(t *testing.T, f *FSM, _ uint64) {
+	inBothFormats(t, func(t *testing.T, f *FSM, format uint64) {
 		const successor = 1000
 		tombstone := chunk.Tombstone{Volume: volume(t, f, "/gold").ID, Successor: successor, Range: chunk.CopysetRange{Count: 1}}
 		do(t, f, Reserve{User: "ann", Path: "/gold", Snapshot: "s", Machine: "m", Device: "d", UUID: id(3)},
 			Revive{Time: 1 << 40, Chunkservers: 1}, RegisterChunkserver{Store: id(1001), Address: "cs", Pools: true, Moves: true},
-			RecordTombstones{Tombstones: []chunk.Tombstone{tombstone}}, AdoptMove{Path: "/gold"})
+			RecordTombstones{Tombstones: []chunk.Tombstone{tombstone}})
+
+		gold := volume(t, f, "/gold")
+		if err := f.View(func(s *State) error { return s.CheckAdoptionIsSafe(gold) }); (err == nil) != (format >= atomicFormat) {
+			t.Errorf("the leader's check gives %v", err)
+		}
+		do(t, f, AdoptMove{Path: "/gold"})
 
 		if r := ask(t, f, func(s *State) (Reservation, error) { return s.Reservation("ann", id(3)) }); r.Volume != successor || r.Name != "s" {
 			t.Errorf("the reservation is %+v", r)

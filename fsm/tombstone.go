@@ -118,6 +118,14 @@ func (s *State) isUnknown(id chunk.CopysetID) bool {
 	return slices.ContainsFunc(s.Unused(), func(u Unused) bool { return u.Epoch == 0 && u.Range.Contains(id) })
 }
 
+// CheckAdoptionIsSafe refuses the adoption of v while it would stop a server of version 0.14.0.
+func (s *State) CheckAdoptionIsSafe(v Volume) error {
+	if r, reserved := s.reserved(v.ID, frozen); reserved && s.MayHaveOlderServers() {
+		return refuse(Reserved, "snapshot %s of %s is reserved for %s: delete that reservation, or finish the upgrade first", r.Name, v.Path, r)
+	}
+	return nil
+}
+
 func (c AdoptMove) apply(s *State) (any, error) {
 	v, err := s.Volume(Root, c.Path)
 	if err != nil || !v.Superseded() {

@@ -388,9 +388,9 @@ func (s *State) restored(user, path string) (Volume, bool) {
 }
 
 func (c ExpireTrash) apply(s *State) (any, error) {
-	s.purgeCondemned("")
+	s.tryStep("purge", "the condemned clones", func() { s.purgeCondemned("") })
 	if s.Format() >= trashBudgetFormat {
-		s.markLingering()
+		s.tryStep("mark", "the lingering volumes", s.markLingering)
 	}
 
 	before := s.Time(c.Before, c.Clock)
@@ -407,11 +407,25 @@ func (c ExpireTrash) apply(s *State) (any, error) {
 		if s.trashBudget().exhausted() {
 			return i, nil
 		}
-		s.tryStep("purge volume", fmt.Sprint(id), func() {
+		done := s.tryStep("purge volume", fmt.Sprint(id), func() {
 			if !s.keepForClones(id) {
 				s.purgeFromTrash(id)
 			}
 		})
+		if !done {
+			s.postponePurge(id, before)
+		}
 	}
 	return len(expired), nil
+}
+
+// purgeRetry is the time after which ExpireTrash tries a refused volume again, in microseconds.
+const purgeRetry = 60 * 1_000_000
+
+// postponePurge moves the expiry of a deleted volume past a cutoff. Otherwise the volume would stay due, ahead of all others.
+func (s *State) postponePurge(id chunk.VolumeID, cutoff uint64) {
+	if v := s.volume(id); v.Trash != nil {
+		v.Trash.Extra = cutoff + purgeRetry - v.Trash.Time
+		put(s, v)
+	}
 }

@@ -137,7 +137,7 @@ func (l *leader) adoptMove(ctx context.Context, c fsm.AdoptMove) error {
 		if _, unknown := state.PoolOf(t.Range.First); unknown != nil && !l.chunkservers.haveRecords(t.Range) {
 			return &fsm.Error{Kind: fsm.BadStatus, Detail: fmt.Sprintf("some of the drives to which %s was moved are not connected: start their nodes", c.Path)}
 		}
-		return nil
+		return state.CheckAdoptionIsSafe(v)
 	})
 	if err != nil || t.Successor == 0 {
 		return err
