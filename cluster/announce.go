@@ -33,7 +33,8 @@ func Diagnose(c Config, err error) *inventory.ServerDamage {
 	case errors.Is(err, ErrRestart):
 		return nil
 	case isBug:
-		d.Fault, d.Entry, d.Command, d.AllVoters = faultText(errors.New(bug.fault())), bug.Entry, bug.Command, bug.AllVoters
+		d.Fault, d.Entry, d.Command = faultText(errors.New(bug.fault())), bug.Entry, bug.Command
+		d.Replayed, d.AllVoters = bug.Replayed, bug.AllVoters
 	case damaged:
 		d.File, d.Fault, d.Stalled = absolute(damage.Path), faultText(damage.Err), damage.stalled()
 	case errors.As(err, new(disagreement)):

@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"github.com/hashicorp/raft"
+	raftboltdb "github.com/hashicorp/raft-boltdb/v2"
 
 	"github.com/localsnap/localsnap/fsm"
 	"github.com/localsnap/localsnap/internal/sleep"
@@ -21,7 +22,7 @@ import (
 //  1. It records that the entry is committed, and stops with ErrRestart. Its state may merely be corrupt.
 //  2. Its next start rebuilds the state from the snapshot and the log, up to that entry.
 //  3. If the entry fails again, the start fails with a BugError.
-//  4. [BugError.AskVoters] finds out whether all voters have stopped there.
+//  4. [BugError.AskVoters] finds out whether all voters have stopped there, without ever having applied the entry.
 //
 // The operator then installs a version that can apply the entry, or restores the cluster up to the entry before it.
 
@@ -31,7 +32,12 @@ type BugError struct {
 	Command string
 	Cause   string
 
-	// AllVoters means that each voter has stopped at this entry. So none has applied it, or any later one.
+	// Replayed means that the entry was in the log before the process that first failed on it had started. An earlier
+	// process, perhaps of another version, may have applied it. The state is not durable, so it cannot tell.
+	Replayed bool
+
+	// AllVoters means that each voter has stopped at this entry, and that none has replayed it. So no client has received
+	// a reply for this entry, or for a later one.
 	AllVoters bool
 
 	voters []raft.Server // empty if they are unknown
@@ -51,8 +57,11 @@ const commitNoticeTime = 300 * time.Millisecond
 // stopAt stops the member after an entry has failed. A leader's followers may not know yet that the entry is committed.
 // The last of them could never learn that, because it would lack a quorum. So the member first lets Raft notify them.
 func (m *machine) stopAt(failure *fsm.EntryError, err error) {
-	if m.disk.SetUint64(keyFailedEntry, failure.Index) != nil {
+	if failure.Index > m.lastAtStart && m.disk.SetUint64(keyNeverApplied, failure.Index) != nil {
 		return // the disk has failed, which stops the member too
+	}
+	if m.disk.SetUint64(keyFailedEntry, failure.Index) != nil {
+		return
 	}
 
 	time.Sleep(commitNoticeTime)
@@ -69,7 +78,38 @@ func (f *files) asBug(c Config, err error) error {
 
 	members, _ := f.members(c) // without them, the bug is reported all the same
 	isJoining := func(s raft.Server) bool { return s.Suffrage != raft.Voter }
-	return &BugError{Entry: failure.Index, Command: failure.Command, Cause: failure.Cause, voters: slices.DeleteFunc(members, isJoining)}
+	neverApplied, _ := f.disk.GetUint64(keyNeverApplied) // without it, the entry counts as replayed
+	return &BugError{
+		Entry: failure.Index, Command: failure.Command, Cause: failure.Cause,
+		Replayed: neverApplied != failure.Index, voters: slices.DeleteFunc(members, isJoining),
+	}
+}
+
+// recallFailedEntry makes the replay include the last entry that has failed. The log's marks may not call it committed,
+// because the member has stored no entry since.
+func (f *files) recallFailedEntry() error {
+	failed, err := f.disk.GetUint64(keyFailedEntry)
+	if errors.Is(err, raftboltdb.ErrKeyNotFound) {
+		return nil
+	}
+	if err == nil && failed <= f.lastAtStart {
+		f.disk.commits(failed)
+	}
+	return err
+}
+
+// forgetNeverApplied must follow each replay that succeeds. The member is about to continue past the entry that has failed.
+func (f *files) forgetNeverApplied() error {
+	entry, err := f.disk.GetUint64(keyNeverApplied)
+	switch {
+	case errors.Is(err, raftboltdb.ErrKeyNotFound):
+		return nil
+	case err != nil || entry == 0:
+		return err
+	case f.beforeEntry != 0: // a restore only reads the directory
+		return nil
+	}
+	return f.disk.SetUint64(keyNeverApplied, 0)
 }
 
 const (
@@ -104,7 +144,7 @@ func (e *BugError) AskVoters(ctx context.Context, c Config) {
 	for len(silent) > 0 && asking.Err() == nil {
 		select {
 		case g := <-notices:
-			if g.Damage.Entry == e.Entry && g.Damage.Command == e.Command {
+			if g.Damage.Entry == e.Entry && g.Damage.Command == e.Command && !g.Damage.Replayed {
 				delete(silent, g.ID)
 			}
 		case <-asking.Done():
@@ -113,7 +153,7 @@ func (e *BugError) AskVoters(ctx context.Context, c Config) {
 	done()
 	running.Wait()
 
-	e.AllVoters = len(e.voters) > 0 && len(silent) == 0
+	e.AllVoters = len(e.voters) > 0 && len(silent) == 0 && !e.Replayed
 	AnnounceDamage(ctx, c, *Diagnose(c, e)) // a voter that has just begun to listen has missed the earlier ones
 }
 

@@ -4,6 +4,7 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
+	"os"
 	"path/filepath"
 	"testing"
 	"time"
@@ -64,4 +65,59 @@ func TestClusterThatTheLastReleaseHasStoppedStartsAgain(t *testing.T) {
 		}))
 		check(t, n.state.Check())
 	}
+}
+
+// A new version may fail on an entry that the previous one has applied and acknowledged. No restore may omit that entry.
+func TestOnlyANewEntryAllowsARestoreBeforeIt(t *testing.T) {
+	const path = "/fails-in-the-test-of-new-entries"
+	inject := func() (remove func()) {
+		return fsm.InjectFault(func(c fsm.Command) {
+			if dir, _ := c.(fsm.CreateDir); dir.Path == path {
+				panic("injected bug")
+			}
+		})
+	}
+
+	virtual(t, func(t *testing.T) {
+		const address = "127.0.78.1:5565"
+		dir := t.TempDir()
+		config := func() Config {
+			listener, err := memnet.ListenAt(address)
+			check(t, err)
+			return Config{ID: "s1", Dir: dir, Servers: []Server{{ID: "s1", Raft: address}}, Listener: listener, Dial: memnet.Dial, Log: slog.New(slog.DiscardHandler)}
+		}
+		wantBug := func(when string, allVoters bool) {
+			_, err := Open(config())
+			bug, isBug := errors.AsType[*BugError](err)
+			if !isBug {
+				t.Fatalf("%s: %v", when, err)
+			}
+			if bug.AskVoters(t.Context(), config()); bug.AllVoters != allVoters || bug.Replayed == allVoters || bug.Command != "CreateDir" {
+				t.Errorf("%s: %+v", when, bug)
+			}
+		}
+
+		remove := inject()
+		defer remove()
+		n, err := Open(config())
+		check(t, err)
+		polltest.Await(t, "the entry to be proposed", func() bool {
+			_, err := n.Apply(t.Context(), fsm.CreateDir{User: "ann", Path: path})
+			return errors.Is(err, ErrUnknown)
+		})
+		if err := <-n.Failed(); !errors.Is(err, ErrRestart) {
+			t.Fatalf("the first failure is %v", err)
+		}
+		check(t, n.Close())
+		wantBug("a new entry", true)
+
+		// A fixed version applies the entry. The faulty one returns, and finds no saved state.
+		remove()
+		n, err = Open(config())
+		check(t, err)
+		check(t, n.Close())
+		check(t, os.Remove(statePath(Config{Dir: dir})))
+		inject()
+		wantBug("an entry that was applied", false)
+	})
 }

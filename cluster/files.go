@@ -31,6 +31,7 @@ type files struct {
 	kept      roster    // the persisted roster at the time of opening
 
 	beforeEntry  uint64 // see Config
+	lastAtStart  uint64 // the index of the last entry at the time of opening
 	bootstrapped bool   // whether openFiles created the log of a new cluster
 }
 
@@ -91,7 +92,8 @@ var (
 	keyMarked    = []byte("localsnap marked")    // see guard.marked
 	keyTested    = []byte("localsnap tested")    // never read; see Node.testDisk
 
-	keyFailedEntry = []byte("localsnap failed entry") // the index of the last entry whose command has panicked; see bug.go
+	keyFailedEntry  = []byte("localsnap failed entry")  // the index of the last entry whose command has panicked; see bug.go
+	keyNeverApplied = []byte("localsnap never applied") // the same, if this member has certainly never applied that entry
 )
 
 // checkOwner verifies that the directory belongs to this member and that the member was not
@@ -171,11 +173,15 @@ func (f *files) reconcile(c Config) error {
 		return &DamageError{Path: snapshotsPath(c), Err: lost}
 	}
 
-	if err := f.recallFailedEntry(last); err != nil {
+	f.lastAtStart = max(last, snapshot.Index)
+	if err := f.recallFailedEntry(); err != nil {
 		return err
 	}
 	if err := f.openState(c, snapshot); err != nil {
 		return fileError(statePath(c), err)
+	}
+	if err := f.forgetNeverApplied(); err != nil {
+		return err
 	}
 	if applied, end := f.state.Applied(), max(last, snapshot.Index); applied > end {
 		lost := fmt.Errorf("the state is at entry %d, but the log ends at %d: %s has been lost or replaced", applied, end, logPath(c))

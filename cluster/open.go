@@ -79,7 +79,7 @@ func (n *Node) start() (err error) {
 		// Bounds a request that is lost in a partition. Raft scales it for large snapshots.
 		Timeout: 5 * n.config.Timeout,
 	})
-	n.machine = &machine{state: n.state, disk: n.disk, times: commandTimes{log: n.config.Log}}
+	n.machine = &machine{state: n.state, disk: n.disk, times: commandTimes{log: n.config.Log}, lastAtStart: n.lastAtStart}
 	n.state.TimeCommands(n.machine.times.observe)
 	n.guards, err = raftguard.Start(raftguard.Config{
 		Raft: conf, Machine: n.config.machine(n.machine), Disk: raftDisk{n.disk}, Network: transport, Log: n.config.Log,

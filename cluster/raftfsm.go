@@ -26,6 +26,8 @@ type machine struct {
 	recent  recentCommands
 	times   commandTimes
 
+	lastAtStart uint64 // see files
+
 	changed atomic.Pointer[time.Time] // when the state last changed; nil if it has not in this process
 
 	bytesSinceSnapshot atomic.Uint64 // of the commands that this process has applied

@@ -7,7 +7,6 @@ import (
 	"path/filepath"
 
 	"github.com/hashicorp/raft"
-	raftboltdb "github.com/hashicorp/raft-boltdb/v2"
 
 	"github.com/localsnap/localsnap/fsm"
 )
@@ -63,19 +62,6 @@ func (f *files) closeState() {
 // But an outdated state rejects a leader that has rejoined with a new directory since.
 func (f *files) replayCommitted(state *fsm.FSM, snapshot raft.SnapshotMeta) error {
 	return f.replay(state, max(state.Applied(), snapshot.Index)+1, f.disk.committed.Load())
-}
-
-// recallFailedEntry makes the replay include the last entry that has failed. The log's marks may not call it committed,
-// because the member has stored no entry since.
-func (f *files) recallFailedEntry(lastIndex uint64) error {
-	failed, err := f.disk.GetUint64(keyFailedEntry)
-	if errors.Is(err, raftboltdb.ErrKeyNotFound) {
-		return nil
-	}
-	if err == nil && failed <= lastIndex {
-		f.disk.commits(failed)
-	}
-	return err
 }
 
 // reachSnapshot replaces a state that is older than the newest snapshot, because Raft resumes after

@@ -105,7 +105,8 @@ type ServerDamage struct {
 	// are intact then, and File is empty.
 	Entry     uint64 `json:",omitempty"`
 	Command   string `json:",omitempty"` // the kind of that entry's command
-	AllVoters bool   `json:",omitempty"` // each voter has stopped at that entry
+	Replayed  bool   `json:",omitempty"` // the server may have applied that entry before a restart, perhaps with another version
+	AllVoters bool   `json:",omitempty"` // each voter has stopped at that entry, and none has ever applied it
 }
 
 // ServerRole is a metadata server's role in Raft.

@@ -12,7 +12,7 @@ import (
 // the other servers:
 //
 //   - With a leader, they have applied the entry. The server can then be replaced like a damaged one.
-//   - If all voters have stopped at that entry, none has acknowledged it or a later one. A restore can then end before it.
+//   - If all voters have stopped at that entry when it was new, none has acknowledged it or a later one. A restore can then end before it.
 //   - Otherwise a server may have applied it, so no restore is advised.
 
 func isBug(d *client.ServerDamage) bool { return d.Entry != 0 }
@@ -32,6 +32,12 @@ func (e *examination) stoppedByBug(d *client.ServerDamage, at install) Finding {
 	f := Finding{
 		Key: serverKey(s), Severity: Problem, Title: damageTitle(d), What: damageSummary(d),
 		Why: damageError(d) + " Its files and the data drives are intact.",
+	}
+
+	if d.Replayed {
+		f.Why += " It may have applied this entry before a restart, so a restore that omits the entry could lose acknowledged changes."
+		f.Actions = steps(installFix, hand("if the version has changed, install the previous one again").or(), notAllStopped)
+		return f
 	}
 
 	someRespond := slices.ContainsFunc(e.Asked, func(other Asked) bool { return other.Err == nil || other.Refused })

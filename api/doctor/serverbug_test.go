@@ -13,6 +13,8 @@ func TestRestoreBeforeABugNeedsAllVoters(t *testing.T) {
 	stopped := client.ServerDamage{Server: "s1", Address: "m1:5555", Dir: "/data/server", Fault: "probable bug", Entry: 42, Command: "Tick"}
 	all := stopped
 	all.AllVoters = true
+	replayed := stopped
+	replayed.Replayed = true
 	down := errors.New("connection refused")
 	survivor := &NoLeader{client.QuorumReply{Server: "s3", Address: "m3:5555", Reached: 1, Isolated: true, Unreachable: []client.UnreachableServer{
 		{ID: "s1", Address: "m1:5555", Damage: &stopped}, {ID: "s2", Address: "m2:5555", Damage: &stopped},
@@ -24,6 +26,7 @@ func TestRestoreBeforeABugNeedsAllVoters(t *testing.T) {
 	}{
 		"all voters":       {Evidence{Refusal: down, Damaged: []client.ServerDamage{all}}, true},
 		"only this server": {Evidence{Refusal: down, Damaged: []client.ServerDamage{stopped}}, false},
+		"an old entry":     {Evidence{Refusal: down, Damaged: []client.ServerDamage{replayed}}, false},
 		"one has returned": {Evidence{Refusal: down, Damaged: []client.ServerDamage{all}, Asked: []Asked{{Address: "m2:5555"}}}, false},
 		"one still runs":   {Evidence{Refusal: survivor}, false},
 	} {

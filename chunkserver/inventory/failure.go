@@ -30,6 +30,7 @@ type ServerDamage struct {
 	Stalled         bool   `json:",omitempty"`
 	Entry           uint64 `json:",omitempty"`
 	Command         string `json:",omitempty"`
+	Replayed        bool   `json:",omitempty"`
 	AllVoters       bool   `json:",omitempty"`
 }
 
