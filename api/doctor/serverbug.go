@@ -21,7 +21,7 @@ func bugState(d *client.ServerDamage) string {
 	return fmt.Sprintf("has stopped at log entry %d (%s), probably because of a bug of localsnap", d.Entry, d.Command)
 }
 
-var installFix = hand("report the bug with the file of localsnap doctor --bundle FILE, and install a version that fixes it: the servers then continue, and lose nothing")
+var installFix = hand("report the bug, with the file of localsnap doctor --bundle report.tar.gz; install a version that fixes it: the servers then continue, and lose nothing")
 
 // notAllStopped is the last step if a voter may have applied the entry.
 var notAllStopped = hand(`if no such version exists, start all servers, and check again; see "A bug stops the servers" in ` + lostServersPage)

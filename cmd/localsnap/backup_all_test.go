@@ -50,11 +50,18 @@ func TestRestoreWithoutReplicas(t *testing.T) {
 	o.run("cluster", "restore", metadata, "--data", filepath.Join(dir, "restored"), "--id=s1", "--server=s1="+servers[0].String())
 	start("restored", 1)
 	o.awaitAdvice("localsnap backup restore --all REPOSITORY")
-	for _, args := range [][]string{{"create", "--all", repository}, {"restore", "--all", repository}, {"restore", repository, "/v", "/v"}} {
+	expectFailure := func(want string, args ...string) {
 		var stderr strings.Builder
 		code := execute(ctx, slices.Concat([]string{"backup"}, args, []string{gateway}, o.flags), io.Discard, &stderr)
-		if code != exitFailed || !strings.Contains(stderr.String(), "has found no replicas") {
+		if code != exitFailed || !strings.Contains(stderr.String(), want) {
 			t.Errorf("backup %v: exit code %d: %s", args, code, &stderr)
 		}
 	}
+	const noReplicas = "has found no replicas"
+	expectFailure(noReplicas, "restore", "--all", repository)
+	expectFailure(noReplicas, "restore", repository, "/v", "/v")
+
+	expectFailure("accept-access", "create", "--all", repository)
+	o.run("cluster", "accept-access", "--yes")
+	expectFailure(noReplicas, "create", "--all", repository)
 }
