@@ -260,6 +260,8 @@ func (w *walk) numberChoices(name string, odd bool) []any {
 		return []any{w.wallClock(), 1}
 	case name == "Step":
 		return []any{w.State().Restart().Step + 1}
+	case odd && name == "ExpiresIn": // the API's limit, far below an overflow of the clock
+		return []any{3650 * 24 * sceneHour}
 	case odd:
 		return []any{math.MaxInt64, -1, 1 << 40}
 	}
