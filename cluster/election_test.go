@@ -2,6 +2,7 @@ package cluster
 
 import (
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/hashicorp/raft"
@@ -35,6 +36,46 @@ func TestNewClusterWaitsForNoElectionTimeout(t *testing.T) {
 		c.leader()
 		if took := time.Since(began); took >= timebudget.ElectionTimeout {
 			t.Errorf("the first election has ended after %v", took)
+		}
+	})
+}
+
+// The first member has campaigned in vain when the second one starts. The third one finds a leader.
+func TestStaggeredStartWaitsForNoElectionTimeout(t *testing.T) {
+	t.Parallel()
+	for gap := time.Second; gap < 3*time.Second; gap += 300 * time.Millisecond {
+		synctest.Test(t, func(t *testing.T) {
+			c := newTrio(t)
+			c.start(0)
+			for i, limit := range []time.Duration{timebudget.MemberTimeout, timebudget.ElectionTimeout} {
+				time.Sleep(gap)
+				began := time.Now()
+				c.start(i + 1)
+				c.leader()
+				if took := time.Since(began); took >= limit {
+					t.Errorf("with a gap of %v, member %d knows the leader after %v", gap, i+1, took)
+				}
+			}
+		})
+	}
+}
+
+// A transfer waits for one idle pause of the replication, and for no heartbeat or election timeout.
+func TestTransferWaitsForNoElectionTimeout(t *testing.T) {
+	virtual(t, func(t *testing.T) {
+		c := newTrio(t)
+		for i := range c.config {
+			c.config[i].ElectionTimeout = 10 * time.Second
+		}
+		c.startAll()
+
+		for range 5 {
+			from, began := c.leader(), time.Now()
+			to := (from + 1) % len(c.node)
+			err := c.node[from].Transfer(t.Context(), c.config[to].ID)
+			if leader, took := c.leader(), time.Since(began); err != nil || leader != to || took > timebudget.MemberTimeout/2 {
+				t.Errorf("member %d leads %v after a transfer to member %d, %v", leader, took, to, err)
+			}
 		}
 	})
 }

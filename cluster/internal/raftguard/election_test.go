@@ -9,6 +9,8 @@ import (
 	"time"
 
 	"github.com/hashicorp/raft"
+
+	"github.com/localsnap/localsnap/integration/testkit/polltest"
 )
 
 // The member's votes for term 2 are late. Meanwhile c has won term 3, and only its heartbeat arrives.
@@ -81,6 +83,21 @@ func TestSilentLeader(t *testing.T) {
 			if late := m.Raft.State(); early != raft.Follower || late != raft.Candidate {
 				t.Fatalf("the member is %v before one timeout, and %v after two", early, late)
 			}
+		}
+	})
+}
+
+// The member's first campaign finds no other member. The library's next one begins a whole timeout later, or more.
+func TestPreVoteIsRepeatedAtTheStart(t *testing.T) {
+	withMember(t, func(t *testing.T, m *member) {
+		polltest.Await(t, "a campaign", func() bool { return m.Raft.State() == raft.Candidate })
+		synctest.Wait()
+		m.b.script(follow)
+
+		time.Sleep(timeout * 3 / 4)
+		synctest.Wait()
+		if state := m.Raft.State(); state != raft.Leader {
+			t.Errorf("the member is %v", state)
 		}
 	})
 }

@@ -91,6 +91,7 @@ func TestMutants(t *testing.T) {
 		{Name: "only the main loop records a leader", By: "TestLeaderDuringWrite", File: "heartbeat.go", Old: "g.leadership.recordHeartbeat(req)", New: ""},
 		{Name: "heartbeat never expires", By: "TestLeaderDuringWrite", File: "resign.go", Old: " && time.Since(last.received) < g.election", New: ""},
 		{Name: "follower is not woken", By: "TestSilentLeader", File: "silence.go", Old: "\t\t\tg.wakeFollower()\n", New: ""},
+		{Name: "pre-vote is not repeated", By: "TestPreVoteIsRepeatedAtTheStart", File: "silence.go", Old: "for err != nil &&", New: "for false &&"},
 		{Name: "member that was down has caught up", By: "TestCaughtUp", File: "catchup.go", Old: "f.caughtUp.Delete(id)", New: ""},
 		{Name: "any entry counts as catching up", By: "TestCaughtUp", File: "catchup.go", Old: "case stored >= committed:", New: "default:"},
 

@@ -133,5 +133,5 @@ func (t transport) RequestPreVote(id raft.ServerID, to raft.ServerAddress, req *
 	if err := t.guards.store.Err(); err != nil {
 		return err
 	}
-	return t.NetworkTransport.RequestPreVote(id, to, req, resp)
+	return t.guards.requestPreVote(id, to, req, resp)
 }

@@ -54,3 +54,26 @@ func (g *Guards) wakeFollower() {
 		}
 	}
 }
+
+// requestPreVote sends a pre-vote request. A member that has known no leader since its start repeats a request that
+// fails, for as long as the library's campaign can last. The others may just be starting, and the library would ask
+// them again only after one to two election timeouts.
+//
+// Each pause is shorter than the first pause of watchLeader. So this member asks a new one before that one campaigns
+// itself, and the two do not split the vote.
+func (g *Guards) requestPreVote(id raft.ServerID, to raft.ServerAddress, req *raft.RequestPreVoteRequest, resp *raft.RequestPreVoteResponse) error {
+	end := time.Now().Add(2 * g.election)
+	awaitsFirstLeader := func() bool {
+		campaigns := g.currentTerm() < req.Term && g.Raft.State() == raft.Candidate && time.Now().Before(end)
+		return campaigns && g.Raft.LastContact().IsZero()
+	}
+
+	err := g.network.RequestPreVote(id, to, req, resp)
+	for err != nil && awaitsFirstLeader() {
+		if !g.sleep(g.timeout/4+rand.N(g.timeout/2)) || !awaitsFirstLeader() {
+			break
+		}
+		err = g.network.RequestPreVote(id, to, req, resp)
+	}
+	return err
+}
