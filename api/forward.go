@@ -21,7 +21,6 @@ import (
 const headerForwarded = "Localsnap-Forwarded"
 
 const (
-	dialTimeout     = time.Second
 	idlePeerTimeout = 30 * time.Second
 
 	// maxBriefForwards bounds the requests that a follower has forwarded less than briefForward ago. Further ones queue
@@ -44,9 +43,7 @@ func newPeers(id *identity.Identity, dial func(context.Context, string) (net.Con
 	return &http.Client{
 		Transport: &http.Transport{
 			DialContext: func(ctx context.Context, _, address string) (net.Conn, error) {
-				ctx, cancel := context.WithTimeout(ctx, dialTimeout)
-				defer cancel()
-				return dial(ctx, address)
+				return dialPeer(ctx, dial, address)
 			},
 			MaxConnsPerHost:     maxPeerConns,
 			MaxIdleConnsPerHost: maxBriefForwards,
@@ -154,15 +151,19 @@ var errDeposed = errors.New("another server has become the leader")
 // awaitLeader sends a request, and waits for the reply. If the leader changes meanwhile, it calls abandon, which must
 // cancel the request. Its errors are those of forward.
 func (s *service) awaitLeader(request *http.Request, action actions.Action, abandon context.CancelCauseFunc) (leaderReply, error) {
+	request, isConnecting := traceConnection(request)
 	watching, stop := context.WithCancel(request.Context())
 	var watcher sync.WaitGroup
-	if !action.Deposes {
-		watcher.Go(func() {
-			if s.awaitSuccessor(watching, request.URL.Host, handoverGrace) {
-				abandon(errDeposed)
-			}
-		})
-	}
+	watcher.Go(func() {
+		if !s.awaitSuccessor(watching, request.URL.Host, 0) {
+			return
+		}
+		if isConnecting() { // a frozen server never ends the TLS handshake
+			abandon(errDeposed)
+		} else if !action.Deposes && sleep.For(watching, handoverGrace) == nil {
+			abandon(errDeposed)
+		}
+	})
 	response, err := fetchReply(s.peers, request)
 	stop()
 	watcher.Wait()
@@ -176,7 +177,7 @@ func (s *service) awaitLeader(request *http.Request, action actions.Action, aban
 	}
 
 	failure, isNetwork := errors.AsType[*net.OpError](err)
-	if neverSent := isNetwork && failure.Op == "dial"; neverSent {
+	if neverSent := isConnecting() || isNetwork && failure.Op == "dial"; neverSent {
 		return leaderReply{}, fmt.Errorf("%w: %w", cluster.ErrNotLeader, err)
 	}
 	return leaderReply{}, fmt.Errorf("%w: %w", cluster.ErrUnknown, err)

@@ -10,11 +10,16 @@ import (
 	"github.com/localsnap/localsnap/internal/hangup"
 )
 
+// A waitingListener accepts connections on which TLS will run, and skips those that their clients have abandoned.
+type waitingListener struct{ net.Listener }
+
+func (l waitingListener) Accept() (net.Conn, error) { return hangup.AcceptWaiting(l.Listener) }
+
 // A tunnelListener accepts connections on which TLS will run, and which may become tunnels.
 type tunnelListener struct{ net.Listener }
 
 func (l tunnelListener) Accept() (net.Conn, error) {
-	conn, err := hangup.AcceptWaiting(l.Listener)
+	conn, err := l.Listener.Accept()
 	if err != nil {
 		return nil, err
 	}

@@ -3,6 +3,7 @@ package api
 import (
 	"bufio"
 	"context"
+	"errors"
 	"fmt"
 	"io"
 	"net"
@@ -90,6 +91,11 @@ func pass(d time.Duration) {
 func (c *trio) dial(ctx context.Context, from int, address string) (net.Conn, error) {
 	link := [2]int{from, slices.Index(c.addresses, address)}
 	c.mu.Lock()
+	if c.cuts[link] == errDropped {
+		c.mu.Unlock()
+		<-ctx.Done()
+		return nil, ctx.Err()
+	}
 	defer c.mu.Unlock()
 	if err := c.cuts[link]; err != nil {
 		return nil, &net.OpError{Op: "dial", Err: err}
@@ -104,6 +110,9 @@ func (c *trio) dial(ctx context.Context, from int, address string) (net.Conn, er
 
 // cut keeps one server from reaching the API of others, until heal.
 func (c *trio) cut(from int, targets ...int) { c.cutWith(syscall.ECONNREFUSED, from, targets...) }
+
+// errDropped makes the dials of cutWith hang.
+var errDropped = errors.New("a firewall drops the packets")
 
 // cutWith is like cut, with the error of each dial.
 func (c *trio) cutWith(err error, from int, targets ...int) {
@@ -228,6 +237,30 @@ func TestSlowLeaderIsNotBlamedOnAFirewall(t *testing.T) {
 			t.Error(reply)
 		}
 	})
+}
+
+func TestDroppedPacketsAreNamed(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		c := newTrio(t, fsm.Format)
+		c.cutWith(errDropped, 1, 0)
+		expect(t, exchange(c.connect(1), makeDir), client.Stopped, "no firewall drops the packets")
+	})
+}
+
+func TestFailedHandshakeIsNotBlamedOnAFirewall(t *testing.T) {
+	t.Parallel()
+	ca := newAuthority(t)
+	for name, leader := range map[string]*Server{
+		"another CA": {Metadata: &member{}, Identity: newAuthority(t).server(t)},
+		"no TLS":     {Metadata: &member{}},
+	} {
+		address := run(t, leader).address
+		_, _, err := pulseNetwork{http: newPeers(ca.server(t), nil)}.ask(t.Context(), address, "")
+		if text := describeLostPulse(address, err); !strings.Contains(text, "check the certificates") {
+			t.Errorf("%s: %v is described as: %s", name, err, text)
+		}
+	}
 }
 
 // A deposed leader hands back the requests that it is executing. Package cluster then returns the cause of their context.

@@ -88,6 +88,47 @@ func TestPeersListenerAdmitsOnlyRoles(t *testing.T) {
 	}
 }
 
+func TestPeersListenerSkipsAbandonedConnections(t *testing.T) {
+	t.Parallel()
+	peers, err := net.Listen("tcp", "127.0.0.1:0")
+	if err != nil {
+		t.Fatal(err)
+	}
+	l := (&Server{Identity: newAuthority(t).server(t), Peers: peers}).peerListener()
+	defer l.Close()
+	dial := func() net.Conn {
+		conn, err := net.Dial("tcp", peers.Addr().String())
+		if err != nil {
+			t.Fatal(err)
+		}
+		return conn
+	}
+
+	dial().Close()
+	waiting := dial()
+	defer waiting.Close()
+	accepted, err := l.Accept()
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer accepted.Close()
+	if got, want := accepted.RemoteAddr().String(), waiting.LocalAddr().String(); got != want {
+		t.Errorf("accepted the connection from %s, want the one from %s", got, want)
+	}
+}
+
+func TestEachRefusalReadsTheBody(t *testing.T) {
+	t.Parallel()
+	handler := (&Server{Metadata: &member{}}).Handler()
+	for _, path := range []string{"/api/Clone", downloadPath + "1", "/healthz", "/nothing"} {
+		long := strings.NewReader(strings.Repeat("x", 2*maxBody))
+		reply := do(handler, httptest.NewRequest(http.MethodPost, path, long))
+		if text := body(t, reply); reply.StatusCode == http.StatusOK || long.Len() > 0 {
+			t.Errorf("%s has left %d bytes unread, and replies: %s", path, long.Len(), text)
+		}
+	}
+}
+
 func TestRequestIsFinishedBeforeTheServerStops(t *testing.T) {
 	t.Parallel()
 	begun, finish := make(chan struct{}), make(chan struct{})
@@ -431,8 +472,9 @@ func TestSlowClients(t *testing.T) {
 	for said, limit := range map[string]time.Duration{
 		"":                                      headerTimeout,
 		"GET /healthz HTTP/1.1\r\nHost: x\r\nX": headerTimeout,
-		"GET /healthz HTTP/1.1\r\nHost: x\r\n\r\n":                           idleTimeout,
-		"POST /healthz HTTP/1.1\r\nHost: x\r\nContent-Length: 9\r\n\r\nbody": defaultTimeout + slack,
+		"GET /healthz HTTP/1.1\r\nHost: x\r\n\r\n":                                                               idleTimeout,
+		"POST /healthz HTTP/1.1\r\nHost: x\r\nContent-Length: 9\r\n\r\nbody":                                     slack,
+		"POST /api/Clone HTTP/1.1\r\nHost: x\r\nContent-Type: application/json\r\nContent-Length: 9\r\n\r\nbody": defaultTimeout + 2*slack,
 	} {
 		synctest.Test(t, func(t *testing.T) {
 			here, there := net.Pipe()

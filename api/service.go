@@ -123,7 +123,7 @@ func admit(r *http.Request) error {
 // to send its body gets the reply instead.
 func discardBody(w http.ResponseWriter, r *http.Request) {
 	awaitsPermission := r.ContentLength > 0 && r.Header.Get("Expect") != ""
-	if r.ContentLength == 0 || awaitsPermission {
+	if r.ContentLength == 0 || r.Body == http.NoBody || awaitsPermission {
 		return
 	}
 
@@ -132,6 +132,7 @@ func discardBody(w http.ResponseWriter, r *http.Request) {
 	if _, err := io.Copy(io.Discard, r.Body); err == nil {
 		_ = connection.SetReadDeadline(time.Time{}) // net/http now reads only to notice a hangup
 	}
+	r.Body = http.NoBody // so that a second call does not wait again
 }
 
 // serve handles one API request.
