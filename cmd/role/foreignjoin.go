@@ -2,6 +2,8 @@ package role
 
 import (
 	"context"
+	"crypto/x509"
+	"errors"
 	"net/http"
 	"slices"
 	"time"
@@ -41,38 +43,42 @@ func (s *Server) watchJoin(ctx context.Context) {
 	}
 }
 
-// findForeign returns the first of some API addresses at which a server of another cluster responds, and that cluster.
-// The address is empty if there is none.
-func (s *Server) findForeign(ctx context.Context, addresses []string) (at string, other uuid.UUID) {
+// findForeign returns the first of some API addresses at which a server of another cluster responds, and that cluster
+// as the log names it. The address is empty if there is none.
+func (s *Server) findForeign(ctx context.Context, addresses []string) (at, other string) {
 	own := s.node.Cluster()
 	if own == uuid.Nil {
-		return "", uuid.Nil
+		return "", ""
 	}
 
 	for _, at := range addresses {
-		if other := s.askCluster(ctx, at); other != uuid.Nil && other != own {
-			return at, other
+		id, err := s.askCluster(ctx, at)
+		if errors.As(err, new(x509.UnknownAuthorityError)) {
+			return at, "unknown, because it has another CA"
+		}
+		if id != uuid.Nil && id != own {
+			return at, id.String()
 		}
 	}
-	return "", uuid.Nil
+	return "", ""
 }
 
 // askCluster returns the cluster of the server at an API address, or uuid.Nil if that server names none. It uses the
 // health check, which needs no leader.
-func (s *Server) askCluster(ctx context.Context, at string) uuid.UUID {
+func (s *Server) askCluster(ctx context.Context, at string) (uuid.UUID, error) {
 	ctx, cancel := context.WithTimeout(ctx, joinTimeout)
 	defer cancel()
 	request, err := http.NewRequestWithContext(ctx, http.MethodHead, "http://"+at+"/healthz", nil)
 	if err != nil {
-		return uuid.Nil
+		return uuid.Nil, err
 	}
 	request.Close = true
 
 	reply, err := s.others.HTTP.Do(request)
 	if err != nil {
-		return uuid.Nil
+		return uuid.Nil, err
 	}
 	defer reply.Body.Close()
 	id, _ := uuid.Parse(reply.Header.Get(inventory.HeaderCluster)) // a server that is starting has no cluster yet
-	return id
+	return id, nil
 }
