@@ -58,6 +58,34 @@ func TestHAProxyTriesServersThatFailAllChecks(t *testing.T) {
 			t.Errorf("%s: status %d, %q, %v", path, status, body, err)
 		}
 	}
+
+	err := wait(front.ctx, "the log to show that the download kept the timeouts of a stream", func() (bool, error) {
+		log, err := os.ReadFile(front.log)
+		return strings.Contains(string(log), " streams/b"), err
+	})
+	if err != nil {
+		t.Error(err)
+	}
+}
+
+// Without tcp-ut, a request on an idle connection to a dead machine waits for the whole timeout of a reply.
+func TestHAProxyWatchesReusedConnections(t *testing.T) {
+	t.Parallel()
+	config, err := os.ReadFile("../deploy/haproxy.cfg")
+	if err != nil {
+		t.Fatal(err)
+	}
+
+	for backend := range strings.SplitSeq(string(config), "\nbackend ") {
+		if !strings.Contains(backend, "http-reuse always") {
+			continue
+		}
+		for line := range strings.Lines(backend) {
+			if strings.HasPrefix(line, "    server ") && !strings.Contains(line, " tcp-ut ") {
+				t.Errorf("a server of backend %s has no tcp-ut: %s", strings.Fields(backend)[0], line)
+			}
+		}
+	}
 }
 
 func TestHAProxyGivesUpOnDeadServers(t *testing.T) {
@@ -81,7 +109,7 @@ func TestLongBodyIsRefusedBehindHAProxy(t *testing.T) {
 	tier.Full(t)
 	t.Parallel()
 	r := startRoles(t)
-	url := "http://" + r.startBalancer() + "/api/Clone"
+	front := "http://" + r.startBalancer()
 	once := http.Client{Timeout: time.Minute, Transport: &http.Transport{DisableKeepAlives: true}}
 
 	for _, size := range []int{70_000, 4 << 20} {
@@ -91,11 +119,20 @@ func TestLongBodyIsRefusedBehindHAProxy(t *testing.T) {
 				body = io.MultiReader(body)
 			}
 
-			response, err := once.Post(url, "application/x-www-form-urlencoded", body)
+			response, err := once.Post(front+"/api/Clone", "application/x-www-form-urlencoded", body)
 			if err != nil {
 				t.Fatalf("a body of %d bytes: %v", size, err)
 			}
 			checkRefusal(t, response.Request.URL, response, client.BadRequest)
+
+			response, err = once.Post(front+"/data/snapshots/1", "text/plain", strings.NewReader(strings.Repeat("x", size)))
+			if err != nil {
+				t.Fatalf("a body of %d bytes for a download: %v", size, err)
+			}
+			response.Body.Close()
+			if response.StatusCode != http.StatusMethodNotAllowed {
+				t.Errorf("a body of %d bytes for a download gets status %d", size, response.StatusCode)
+			}
 		}
 	}
 }
