@@ -44,8 +44,7 @@ type Config struct {
 
 	// ElectionTimeout is how long a follower waits at least for the leader before it starts an election,
 	// and how long a leader keeps its role without a quorum. Failover usually takes one to three times
-	// this. The default is 1 s. The library's heartbeats follow it: their period is a tenth to a fifth of
-	// it, and a failed one adds a pause of up to half of it.
+	// this. The default is 1 s. The library's heartbeats follow it: their period is a tenth to a fifth of it.
 	ElectionTimeout time.Duration
 	// Timeout is how long a member waits for another's reply to a poll. Its other waits and periods are
 	// multiples or fractions of this. The default is 400 ms, which suits one data center.

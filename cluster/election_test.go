@@ -47,13 +47,13 @@ func TestStaggeredStartWaitsForNoElectionTimeout(t *testing.T) {
 		synctest.Test(t, func(t *testing.T) {
 			c := newTrio(t)
 			c.start(0)
-			for i, limit := range []time.Duration{timebudget.MemberTimeout, timebudget.ElectionTimeout} {
+			for i := 1; i < len(c.node); i++ {
 				time.Sleep(gap)
 				began := time.Now()
-				c.start(i + 1)
+				c.start(i)
 				c.leader()
-				if took := time.Since(began); took >= limit {
-					t.Errorf("with a gap of %v, member %d knows the leader after %v", gap, i+1, took)
+				if took := time.Since(began); took >= timebudget.MemberTimeout {
+					t.Errorf("with a gap of %v, member %d knows the leader after %v", gap, i, took)
 				}
 			}
 		})

@@ -52,6 +52,8 @@
 //     a dead leader, and two to start a new cluster. silence.go; TestSilentLeader.
 //   - A candidate asks a member that was down again only after one to two election timeouts, which delays
 //     a cluster whose members start one by one. silence.go; TestPreVoteIsRepeatedAtTheStart.
+//   - After failed heartbeats, a leader pauses for over half an election timeout, so a member that starts
+//     waits that long for it. probe.go; TestStaggeredStartWaitsForNoElectionTimeout in package cluster.
 //   - An idle leader reports a commit to its followers only after 50 to 100 ms. notice.go; TestShareCommit.
 //   - Some futures never complete after a shutdown. guards.go; TestShutdownCompletesFutures.
 //   - BootstrapCluster takes two writes. After a crash between them, the member has no membership and

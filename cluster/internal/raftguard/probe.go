@@ -2,6 +2,7 @@ package raftguard
 
 import (
 	"sync"
+	"time"
 
 	"github.com/hashicorp/raft"
 )
@@ -22,6 +23,7 @@ type probers struct {
 type prober struct {
 	id        raft.ServerID
 	wanted    signal
+	missed    signal // a heartbeat of the library has failed
 	address   raft.ServerAddress
 	heartbeat raft.AppendEntriesRequest
 
@@ -42,9 +44,10 @@ func (g *Guards) prepareProbes(id raft.ServerID, address raft.ServerAddress, req
 
 	p := g.probers.of[id]
 	if p == nil {
-		p = &prober{id: id, wanted: newSignal(), noticeWanted: newSignal()}
+		p = &prober{id: id, wanted: newSignal(), missed: newSignal(), noticeWanted: newSignal()}
 		g.probers.of[id] = p
 		g.running.Go(func() { g.onSignal(p.wanted, func() { g.sendProbe(p) }) })
+		g.running.Go(func() { g.onSignal(p.missed, func() { g.probeDuringBackoff(p) }) })
 		g.running.Go(func() { g.onSignal(p.noticeWanted, func() { g.sendNotice(p) }) })
 	}
 	p.address = address
@@ -66,6 +69,23 @@ func (g *Guards) requestProbes(members []raft.Server) {
 		if p := g.probers.of[m.ID]; p != nil && m.Suffrage == raft.Voter {
 			p.wanted.raise()
 		}
+	}
+}
+
+// reportMissedHeartbeat starts probeDuringBackoff for a member, and does not wait for it.
+func (g *Guards) reportMissedHeartbeat(id raft.ServerID) {
+	g.probers.mu.Lock()
+	defer g.probers.mu.Unlock()
+	if p := g.probers.of[id]; p != nil {
+		p.missed.raise()
+	}
+}
+
+// probeDuringBackoff fills the library's pause after a failed heartbeat with probes. That pause lasts for up to seven
+// tenths of the election timeout, and a member that has just started is not ready until it hears from the leader.
+func (g *Guards) probeDuringBackoff(p *prober) {
+	for end := time.Now().Add(g.election / 2); time.Now().Before(end) && g.sleep(g.timeout/2); {
+		p.wanted.raise()
 	}
 }
 
