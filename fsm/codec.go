@@ -8,8 +8,8 @@ import (
 )
 
 // Records and commands are JSON. The standard library encodes them, because its bytes are part of the formats and of
-// the digest. Another library decodes them, in a quarter of the time: decoding would otherwise be the largest cost of
-// commands, lists and checks. Servers of different versions must read the same values, so TestDecodersAgree compares
+// the digest. Another library decodes them, because commands take about 15 % more CPU time with the standard
+// one. Servers of different versions must read the same values, so TestDecodersAgree compares
 // that library with the standard one.
 
 func marshal(value any) []byte {
