@@ -15,6 +15,7 @@ import (
 	"github.com/localsnap/localsnap/api/client"
 	"github.com/localsnap/localsnap/cluster"
 	"github.com/localsnap/localsnap/fsm"
+	"github.com/localsnap/localsnap/integration/testkit/polltest"
 )
 
 const makeDir = servicePath + "?Action=CreateDir&Version=1.5&User=ann&File=/d"
@@ -210,9 +211,15 @@ func TestUnknownOutcome(t *testing.T) {
 	for i, target := range []string{makeDir, listing} {
 		_, reply = ask(t, atHanging, target)
 		expect(t, reply, client.Stopped, "may have taken effect")
-		_, reply = ask(t, from, target)
+
+		// On a busy machine, the follower's time can run out before it has a connection. It has then sent nothing, and says so.
+		polltest.Await(t, "the follower to send the request", func() bool {
+			_, reply = ask(t, from, target)
+			return !strings.Contains(reply, "this attempt had no effect")
+		})
 		expect(t, reply, client.Stopped, "may have taken effect")
-		// On a busy machine, the follower's time can run out before its request arrives.
+
+		// Its time can also run out before its request arrives.
 		if most := int32(2 * (i + 1)); passed.Load() > most {
 			t.Errorf("asked %d times, want at most %d", passed.Load(), most)
 		}
