@@ -190,7 +190,9 @@ func TestUnknownOutcome(t *testing.T) {
 		tries.Add(1)
 		return nil, fmt.Errorf("apply: %w: leadership lost", cluster.ErrUnknown)
 	})
+	var begun atomic.Int32 // the commands that the hanging leader has begun
 	hangs.lead(func(ctx context.Context, _ fsm.Command) (any, error) {
+		begun.Add(1)
 		<-ctx.Done()
 		return nil, fmt.Errorf("apply: %w: %w", cluster.ErrUnknown, ctx.Err())
 	})
@@ -208,20 +210,31 @@ func TestUnknownOutcome(t *testing.T) {
 	atHanging, passed := startServer(t, hangs, 50*time.Millisecond)
 	follower.follow(atHanging)
 	from, _ := startServer(t, follower, 50*time.Millisecond)
-	for i, target := range []string{makeDir, listing} {
+	var asked int32
+	for _, target := range []string{makeDir, listing} {
+		asked++
 		_, reply = ask(t, atHanging, target)
 		expect(t, reply, client.Stopped, "may have taken effect")
 
-		// On a busy machine, the follower's time can run out before it has a connection. It has then sent nothing, and says so.
-		polltest.Await(t, "the follower to send the request", func() bool {
+		// On a busy machine, the time can run out before the leader begins the request. The reply then says so.
+		polltest.Await(t, "the leader to begin the request", func() bool {
+			asked++
+			before := begun.Load()
 			_, reply = ask(t, from, target)
-			return !strings.Contains(reply, "this attempt had no effect")
+
+			// The follower's last attempt can have no effect although an earlier one may have had one.
+			noEffect := strings.Contains(reply, "this attempt had no effect") && !strings.Contains(reply, "may have taken effect")
+			hasBegun := target == makeDir && begun.Load() != before
+			if noEffect && hasBegun {
+				t.Errorf("the leader has begun the command, but the reply is %s", reply)
+			}
+			return !noEffect
 		})
 		expect(t, reply, client.Stopped, "may have taken effect")
 
-		// Its time can also run out before its request arrives.
-		if most := int32(2 * (i + 1)); passed.Load() > most {
-			t.Errorf("asked %d times, want at most %d", passed.Load(), most)
+		// No request may reach the leader twice. One may not reach it at all.
+		if passed.Load() > asked {
+			t.Errorf("asked %d times, want at most %d", passed.Load(), asked)
 		}
 	}
 }
