@@ -117,7 +117,7 @@ func (job *clusterBackup) describeFreedNames(ctx context.Context, previous *cata
 		}
 	}
 
-	if previous != nil { // which a listing may have omitted
+	if previous != nil { // the listing of the repository may have omitted the previous catalog
 		freed.add(previous.Freed)
 	}
 	job.catalog.Freed = freed

@@ -77,7 +77,8 @@ func (job *clusterRestore) purgedElsewhere(user string) bool {
 // A run may have created it after the purge, from an older catalog. So its age counts only if the name is in use here.
 func (job *clusterRestore) isFormersDirectory(d client.FileInfo, nameInUse bool) bool {
 	selected := paths.Within(d.File, job.Directory) || paths.Within(job.Directory, d.File)
-	return selected && job.purgedElsewhere(d.User) && (!nameInUse || job.freed.isFormer(d.User, micros(d.Time)))
+	belongsToNoSuccessor := !nameInUse || job.freed.isFormer(d.User, micros(d.Time))
+	return selected && job.purgedElsewhere(d.User) && belongsToNoSuccessor
 }
 
 // isFormersVolume is the same for a volume. Of those in service, it considers only the ones of a site that is being
@@ -89,7 +90,8 @@ func (job *clusterRestore) isFormersVolume(t *tree, f client.FileInfo) bool {
 	}
 
 	isCopy := stateOf(f) == client.Standby && (f.Restored.Cluster == job.catalog.Cluster || f.Restored.SourceDeleted)
-	return (isCopy || job.replaced(t, f)) && job.purgedElsewhere(f.User) && job.freed.isFormer(f.User, micros(since))
+	followsSource := isCopy || job.replaced(t, f)
+	return followsSource && job.purgedElsewhere(f.User) && job.freed.isFormer(f.User, micros(since))
 }
 
 // endedQuotas returns an entry without limits for each of this cluster's quotas that a purge has removed at the source.

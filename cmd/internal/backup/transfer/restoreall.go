@@ -208,7 +208,8 @@ func (job *clusterRestore) selectEntries() {
 func (job *clusterRestore) checkNotEmpty() error {
 	c := job.catalog
 	whole := job.Directory == "/" && job.admin
-	mayBeEmpty := whole && (!job.Follow || job.From != "" || len(c.Partial) > 0)
+	mayFollowWrongCluster := job.Follow && job.From == "" && len(c.Partial) == 0
+	mayBeEmpty := whole && !mayFollowWrongCluster
 	if len(c.Volumes) > 0 || mayBeEmpty {
 		return nil
 	}
