@@ -92,7 +92,9 @@ func TestOnlyANewEntryAllowsARestoreBeforeIt(t *testing.T) {
 			if !isBug {
 				t.Fatalf("%s: %v", when, err)
 			}
-			if bug.AskVoters(t.Context(), config()); bug.AllVoters != allVoters || bug.Replayed == allVoters || bug.Command != "CreateDir" {
+
+			bug.AskVoters(t.Context(), config())
+			if bug.AllVoters != allVoters || bug.Replayed == allVoters || bug.Command != "CreateDir" {
 				t.Errorf("%s: %+v", when, bug)
 			}
 		}

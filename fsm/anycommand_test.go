@@ -283,14 +283,17 @@ func (w *walk) firstChange(exceptReceipts bool) string {
 			if exempt(name, e.key) {
 				continue
 			}
-			if skipExempt(); len(before) == 0 || before[0].table != name || !sameEntry(&before[0].entry, e) {
+
+			skipExempt()
+			if len(before) == 0 || before[0].table != name || !sameEntry(&before[0].entry, e) {
 				return fmt.Sprintf("%s %.40q", name, e.key)
 			}
 			before = before[1:]
 		}
 	}
 
-	if skipExempt(); len(before) > 0 {
+	skipExempt()
+	if len(before) > 0 {
 		return fmt.Sprintf("%s %.40q", before[0].table, before[0].key)
 	}
 	return ""

@@ -189,7 +189,8 @@ func (c *cluster) checkVoters(ctx context.Context) error {
 		}
 		members = append(members, s.Address)
 	}
-	if slices.Sort(members); !slices.Equal(members, c.addresses()) {
+	slices.Sort(members)
+	if !slices.Equal(members, c.addresses()) {
 		return fmt.Errorf("the members are %v, want %v", members, c.addresses())
 	}
 	return nil
