@@ -268,7 +268,7 @@ func (c *checker) membership(v Volume) {
 	if len(ids) > maxGroupSize {
 		c.fail("the group of volume %d has %d members", v.ID, len(ids))
 	}
-	if first := c.volume(ids[0]).Schedule; (first == nil) != (v.Schedule == nil) || first != nil && !first.same(v.Schedule) {
+	if first := c.volume(ids[0]).Schedule; (first == nil) != (v.Schedule == nil) || first != nil && !c.sameSchedule(*first, *v.Schedule) {
 		c.fail("volumes %d and %d are in one group, but have different schedules", ids[0], v.ID)
 	}
 }

@@ -126,7 +126,7 @@ func (c GroupVolume) apply(s *State) (any, error) {
 	}
 	other := s.volume(ids[0])
 	shared := cmp.Or(other.Schedule, v.Schedule)
-	if v.Schedule != nil && !v.Schedule.same(shared) {
+	if v.Schedule != nil && !s.sameSchedule(*v.Schedule, *shared) {
 		return nil, refuse(BadStatus, "%s and group %s have different schedules: remove one of them first", v.Path, c.Group)
 	}
 	if extendsSchedule(c.User, v, other) {

@@ -240,7 +240,7 @@ func (c SetSchedule) apply(s *State) (any, error) {
 	if err != nil {
 		return nil, err
 	}
-	if v.Schedule != nil && settings.same(v.Schedule) {
+	if v.Schedule != nil && s.sameSchedule(settings, *v.Schedule) {
 		return v, nil
 	}
 	if err := cmp.Or(v.checkOrdinary("have a schedule"), s.checkMayChangeGroup(v, c.ByAdmin, "change its schedule")); err != nil {
@@ -271,9 +271,11 @@ func (s *State) shareSchedule(v Volume, d Schedule) {
 	}
 }
 
-// same reports whether two schedules have the same settings.
-func (d Schedule) same(other *Schedule) bool {
-	return d.Every == other.Every && d.Keep == other.Keep && d.At == other.At
+// sameSchedule reports whether two schedules have the same settings. From format 18 on, the two spellings of months
+// are equal, because clients now send "mo" for a policy that they once stored with "m".
+func (s *State) sameSchedule(a, b Schedule) bool {
+	samePolicy := a.Keep == b.Keep || s.Format() >= 18 && retention.Same(a.Keep, b.Keep)
+	return a.Every == b.Every && a.At == b.At && samePolicy
 }
 
 // dueAt returns the schedule with another next run, given by the wall clock and the cluster clock. No run is missed.

@@ -18,5 +18,8 @@ func ParseTyped(text string) (Policy, error) {
 	return Parse(text)
 }
 
+// Same reports whether the texts of two policies differ at most in their spelling of months.
+func Same(a, b string) bool { return Display(a) == Display(b) }
+
 // Display returns the text of a policy with months as "mo".
 func Display(policy string) string { return bareMonths.ReplaceAllString(policy, "${1}mo") }
