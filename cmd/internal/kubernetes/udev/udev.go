@@ -37,9 +37,15 @@ func Hide(directory string) error {
 	if err := os.MkdirAll(rulesDir, 0o755); err != nil {
 		return err
 	}
+
+	file, content := rulesFor(directory)
+	return durable.WriteFile(filepath.Join(rulesDir, file), content)
+}
+
+// rulesFor returns the name and the content of a directory's file of rules.
+func rulesFor(directory string) (file string, content []byte) {
 	// The backslash is the only character of a disk's name that is special in a pattern.
 	name := strings.ReplaceAll(disk.NameOf(directory), `\`, "?")
 	pattern := path.Join("by-localsnap", name, "*")
-	file := fmt.Sprintf("59-localsnap-csi-%.4x.rules", sha256.Sum256([]byte(pattern)))
-	return durable.WriteFile(filepath.Join(rulesDir, file), fmt.Appendf(nil, rules, pattern))
+	return fmt.Sprintf("59-localsnap-csi-%.4x.rules", sha256.Sum256([]byte(pattern))), fmt.Appendf(nil, rules, pattern)
 }

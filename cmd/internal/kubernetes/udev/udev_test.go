@@ -4,9 +4,12 @@ import (
 	"fmt"
 	"os"
 	"os/exec"
+	"path"
+	"regexp"
 	"strings"
 	"testing"
 
+	"github.com/localsnap/localsnap/cmd/internal/disk"
 	"github.com/localsnap/localsnap/integration/testkit/testneed"
 )
 
@@ -28,6 +31,32 @@ cp "$(command -v udevadm)" /run
 if [ -n "$3" ]; then mount -t tmpfs test /bin; fi
 SYSTEMD_DEVICE_VERIFY_SYSFS=0 exec /run/udevadm test "$PWD"
 `
+
+// udev's patterns are those of a shell, and their "*" also matches a slash. The disks here need no such match.
+func TestRulesMatchOnlyTheirDirectory(t *testing.T) {
+	directories := []string{"/kubernetes", "/kubernetes2", "/team/a b", `/quote"`, "/*", "/[k]ubernetes"}
+	backend := regexp.MustCompile(`ATTRS\{backend\}=="([^"]*)",`)
+	files := make(map[string]bool)
+
+	for _, own := range directories {
+		file, content := rulesFor(own)
+		files[file] = true
+		pattern := backend.FindSubmatch(content)
+		if pattern == nil {
+			t.Fatalf("the rules of %s match no backend:\n%s", own, content)
+		}
+		for _, other := range directories {
+			name := "by-localsnap/" + disk.NameOf(other+"/vm")
+			if matches, err := path.Match(string(pattern[1]), name); err != nil || matches != (other == own) {
+				t.Errorf("the pattern %s of %s matches %s: %v, %v", pattern[1], own, name, matches, err)
+			}
+		}
+	}
+
+	if len(files) != len(directories) {
+		t.Errorf("%d directories share %d files", len(directories), len(files))
+	}
+}
 
 func TestRulesHideMappings(t *testing.T) {
 	testneed.Root(t)

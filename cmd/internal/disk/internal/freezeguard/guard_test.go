@@ -14,6 +14,27 @@ import (
 	"github.com/localsnap/localsnap/internal/program"
 )
 
+// No user can freeze /proc, so this test needs no root. The guard must report each step up to the refusal, and exit.
+func TestGuardReportsItsSteps(t *testing.T) {
+	dir, err := os.Open("/proc")
+	must(t, err)
+	defer dir.Close()
+
+	g, err := startGuard(t.Context(), dir, nil, []string{"/proc/self/exe", guardFlag, "1h"})
+	must(t, err)
+	defer g.stdin.Close()
+
+	if err := g.await(t.Context()); err != nil {
+		t.Errorf("sync: %v", err)
+	}
+	if err := g.await(t.Context()); !errors.Is(err, unix.EPERM) && !errors.Is(err, unix.EOPNOTSUPP) {
+		t.Errorf("freeze: %v, want a refusal by the kernel", err)
+	}
+	if err := g.await(t.Context()); !errors.Is(err, errGuardExited) {
+		t.Errorf("after the refusal: %v, want %v", err, errGuardExited)
+	}
+}
+
 func TestGuardThaws(t *testing.T) {
 	dir := openScratchFileSystem(t)
 	fd := int(dir.Fd())
