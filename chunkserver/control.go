@@ -328,6 +328,7 @@ func (s *Server) seal(ctx context.Context, req wire.Seal) ([]wire.Sealed, error)
 				inSync := s.store.Whole(id)
 				sealed = append(sealed, wire.Sealed{
 					Copyset: id, Epoch: r.LastEpoch, LSN: r.Last, Term: r.Term, Whole: inSync != 0, InSync: inSync, Loss: r.Loss, Gap: r.Gap,
+					Resumption: r.Resumption,
 				})
 			})
 		})

@@ -5,6 +5,7 @@ import (
 	"slices"
 	"sync"
 
+	"github.com/localsnap/localsnap/chunkserver/ancestry"
 	"github.com/localsnap/localsnap/chunkserver/chunk"
 	"github.com/localsnap/localsnap/chunkserver/replica"
 	"github.com/localsnap/localsnap/chunkserver/wire"
@@ -23,6 +24,7 @@ type standing struct {
 	gap        bool
 	attachment uint64
 	tombstones []chunk.Tombstone
+	resumption ancestry.Resumption
 }
 
 // update copies the state of a core. The copyset's lock must be held.
@@ -31,14 +33,14 @@ func (s *standing) update(core *replica.Core) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.position, s.promised, s.empty, s.attachment = wire.PositionOf(core), core.Promised(), last == 0, core.Attachment()
-	s.gap, s.tombstones = core.Gap() != 0, core.Tombstones()
+	s.gap, s.tombstones, s.resumption = core.Gap() != 0, core.Tombstones(), core.Resumption()
 }
 
 // past returns the replica's record for a registration, and its largest attachment ID.
 func (s *standing) past() (wire.PastCopyset, uint64) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	return wire.PastCopyset{ID: s.position.Copyset, Promised: s.promised, Empty: s.empty, End: s.position.End, Gap: s.gap}, s.attachment
+	return wire.PastCopyset{ID: s.position.Copyset, Promised: s.promised, Empty: s.empty, End: s.position.End, Gap: s.gap, Resumption: s.resumption}, s.attachment
 }
 
 func (s *standing) current() wire.Position {
@@ -62,7 +64,7 @@ func (s *Server) summarize() *wire.Past {
 	}
 	s.mu.Lock()
 	for _, state := range s.found { // set only before joining
-		add(wire.PastCopyset{ID: state.Copyset, Promised: state.Promised, Empty: state.Last == 0, End: state.End(), Gap: chunk.HasGap(state.Tokens)}, state.Attachment())
+		add(wire.PastOf(state), state.Attachment())
 	}
 	s.mu.Unlock()
 	for _, c := range s.all() {

@@ -49,5 +49,5 @@ func (t Trust) After(own, adopted History) Trust {
 // Dispute returns the operation by which a primary records that the in-sync replicas of its epoch differ, although
 // they have the same history. A member that is taken out at the end of that epoch is distrusted in its resync.
 func Dispute(epoch chunk.Epoch) chunk.Op {
-	return chunk.Op{Kind: chunk.OpFence, Ref: chunk.Ref{Volume: disputeVolume}, Token: chunk.Token{Seq: chunk.Seq(epoch)}}
+	return record(disputeVolume, uint64(epoch))
 }

@@ -11,9 +11,14 @@ type Position struct {
 // Behind reports whether a history that ends at p cannot contain the entry at other.
 func (p Position) Behind(other Position) bool { return p.Epoch < other.Epoch || p.LSN < other.LSN }
 
+// After reports whether p is more recent than other.
+func (p Position) After(other Position) bool {
+	return cmp.Or(cmp.Compare(p.Epoch, other.Epoch), cmp.Compare(p.LSN, other.LSN)) > 0
+}
+
 // Later returns the more recent of two positions.
 func (p Position) Later(other Position) Position {
-	if cmp.Or(cmp.Compare(p.Epoch, other.Epoch), cmp.Compare(p.LSN, other.LSN)) < 0 {
+	if other.After(p) {
 		return other
 	}
 	return p

@@ -262,7 +262,10 @@ func (c *Core) seal(e Seal) {
 		return
 	}
 	c.promise(e.Epoch)
-	c.reply(Reply{Ticket: e.Ticket, LastEpoch: c.lastEpoch, Last: c.tail.last(), Term: ancestry.LastTerm(c.tokens), Loss: c.loss(), Gap: c.Gap()})
+	c.reply(Reply{
+		Ticket: e.Ticket, LastEpoch: c.lastEpoch, Last: c.tail.last(), Term: ancestry.LastTerm(c.tokens),
+		Loss: c.loss(), Gap: c.Gap(), Resumption: c.Resumption(),
+	})
 }
 
 // promise rejects all pending and future requests of smaller epochs.

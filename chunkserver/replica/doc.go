@@ -74,7 +74,8 @@
 // waits for a configuration without it.
 //
 // After a metadata restore it is unknown which members are in sync. The leader then asks every
-// member where its history ends and makes it reject all earlier epochs ([Seal]).
+// member where its history ends and makes it reject all earlier epochs ([Seal]). The primaries record
+// whether the history has changed since, so that another restore can undo this one ([Core.Resumption]).
 //
 // No state of an old epoch survives into a new one: pending requests are rejected, acknowledgments
 // are counted from scratch, and a primary that keeps its role probes again.

@@ -1,6 +1,9 @@
 package replica
 
-import "github.com/localsnap/localsnap/chunkserver/chunk"
+import (
+	"github.com/localsnap/localsnap/chunkserver/ancestry"
+	"github.com/localsnap/localsnap/chunkserver/chunk"
+)
 
 // Effects lists the work that the shell must do after a [Core.Step], in field order. The next Step
 // reuses its slices, so the shell must copy anything it retains, and pin the operations' data,
@@ -81,6 +84,8 @@ type Reply struct {
 	Loss      chunk.Loss
 	Gap       chunk.Gap
 	Term      uint64
+
+	Resumption ancestry.Resumption // in the reply to a [Seal]
 }
 
 // clear empties the effects. It keeps the slices' capacity, but no references.

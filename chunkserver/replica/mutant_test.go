@@ -280,7 +280,7 @@ var protocolMutants = []mutants.Mutant{
 	{Name: "gap: report a position", File: "position.go",
 		Old: "if c.gap {", New: "if false {"},
 	{Name: "gap: hide it from a restore", File: "core.go",
-		Old: ", Gap: c.Gap()}", New: "}"},
+		Old: " Gap: c.Gap(),", New: ""},
 	{Name: "gap: trust the entries after the checkpoint's commit point", File: "gap_test.go",
 		Old: "saved.trusted = saved.commit", New: "saved.trusted = chunk.LSN(len(saved.entries))"},
 }

@@ -19,6 +19,7 @@ type primary struct {
 	start        chunk.LSN  // known end of the history of earlier epochs
 	active       bool       // entries up to start are durable on all in-sync members
 	marked       bool       // the mark of this term is ordered
+	changed      bool       // this term has ordered a change of content
 	agreed       chunk.LSN  // entries up to it are durable on all required members
 	provisional  bool       // members are current, so entries up to agreed are not committed
 	missingEntry bool       // a committed entry is missing locally
@@ -245,6 +246,7 @@ func (c *Core) submit(e Submit) {
 		return
 	}
 	c.markTerm()
+	c.markChange(e.Op.Kind)
 	c.order(slot{entry: c.nextEntry(e.Op), awaited: true, ticket: e.Ticket})
 }
 
@@ -259,8 +261,24 @@ func (c *Core) markTerm() {
 		return
 	}
 	c.primary.marked = true
-	end := chunk.Position{Epoch: c.lastEpoch, LSN: c.tail.last()}
-	c.order(slot{entry: c.nextEntry(ancestry.Mark(end, c.config.Epoch, c.self, c.run))})
+	before := c.history()
+	resumption := before.Resume(c.config.Epoch)
+
+	c.order(slot{entry: c.nextEntry(ancestry.Mark(before.End, c.config.Epoch, c.self, c.run))})
+	for _, op := range resumption {
+		c.order(slot{entry: c.nextEntry(op)})
+	}
+}
+
+// markChange orders the record that precedes the first change of content after a restore of the metadata.
+func (c *Core) markChange(kind chunk.OpKind) {
+	if c.primary.changed || kind == chunk.OpFence {
+		return
+	}
+	c.primary.changed = true
+	if op, needed := c.history().Change(c.config.Epoch); needed && c.marks {
+		c.order(slot{entry: c.nextEntry(op)})
+	}
 }
 
 // order appends an entry to the history and sends it to the streaming peers.

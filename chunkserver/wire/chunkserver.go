@@ -4,6 +4,7 @@ import (
 	"slices"
 	"time"
 
+	"github.com/localsnap/localsnap/chunkserver/ancestry"
 	"github.com/localsnap/localsnap/chunkserver/chunk"
 	"github.com/localsnap/localsnap/chunkserver/meter"
 	"github.com/localsnap/localsnap/chunkserver/replica"
@@ -62,6 +63,16 @@ type PastCopyset struct {
 
 	Gap        bool `json:",omitempty"` // see chunk.HasGap; End is then zero
 	Unscrubbed bool `json:",omitempty"` // see Heartbeat
+
+	Resumption ancestry.Resumption `json:",omitzero"`
+}
+
+// PastOf returns the record of a replica that a store has found at its start.
+func PastOf(state chunk.CopysetState) PastCopyset {
+	return PastCopyset{
+		ID: state.Copyset, Promised: state.Promised, Empty: state.Last == 0, End: state.End(), Gap: chunk.HasGap(state.Tokens),
+		Resumption: ancestry.History{End: chunk.Position{Epoch: state.LastEpoch, LSN: state.Last}, Tokens: state.Tokens}.Resumption(),
+	}
 }
 
 // Recorded returns the copysets that a chunkserver listed when it registered.
@@ -326,7 +337,12 @@ type Sealed struct {
 	// Term identifies the primary's process that has ordered the last operations. It tells two histories apart if
 	// metadata that has lost writes has assigned their epoch twice.
 	Term uint64 `json:",omitempty"`
+
+	Resumption ancestry.Resumption `json:",omitzero"`
 }
+
+// End returns the position of the last operation.
+func (s Sealed) End() chunk.Position { return chunk.Position{Epoch: s.Epoch, LSN: s.LSN} }
 
 // Through returns the last epoch whose acknowledged writes a Whole replica is known to have.
 func (s Sealed) Through() chunk.Epoch { return max(s.Epoch, s.InSync) }

@@ -51,4 +51,10 @@ const (
 
 	// Erase is the ID of the operation that deletes a part of a liveness record. See liveness.Erased.
 	Erase = 0xffff_ffff_ffff_fffa
+
+	// These four record whether the history has changed since a restore of the metadata. See ancestry.Resumption.
+	ResumedEpoch = 0xffff_ffff_ffff_fff9
+	ResumedLSN   = 0xffff_ffff_ffff_fff8
+	Unchanged    = 0xffff_ffff_ffff_fff7
+	Changed      = 0xffff_ffff_ffff_fff6
 )
