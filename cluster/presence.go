@@ -19,6 +19,8 @@ type Presence struct {
 	LastCopies []LastCopy // its replicas that are not removed without an operator's consent
 	Vetoes     []Veto     // the recent ones in the copysets of which it is the primary
 
+	Resumed, Returned bool // its side of an earlier restore, while an operator must choose one; see fleet.Fork
+
 	// The remaining fields are valid only if it is Connected.
 	Silent     time.Duration // time since its last heartbeat
 	Used, Free uint64        // disk space in bytes, as of that heartbeat

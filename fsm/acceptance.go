@@ -4,8 +4,8 @@ package fsm
 // liveness records and its writers would mislead a restore of the right source, too. A restore therefore leaves the
 // state unaccepted, until an administrator applies [AcceptRestoredAccess]. No timer does that.
 //
-// Until then, the drives get only new epochs, fences and rebuilt replicas. Each later restore supersedes those. The
-// state ensures that in three ways:
+// Until then, the drives get only new epochs, fences and rebuilt replicas. Each later restore supersedes those (see
+// package fleet). The state prevents all other changes in three ways:
 //
 //   - [FSM.Admit] refuses each command, unless the command is known to be harmless. So a new command waits by default.
 //   - The restore replaces the writers that the source knows with placeholders, which the leader fences.
@@ -55,6 +55,17 @@ func (s *State) LastChange() LastChange {
 func (s *State) awaitAcceptance(source LastChange) {
 	if s.Format() >= acceptanceFormat {
 		must(s.bucket(bucketMeta).Put(keyUnaccepted, marshal(source)))
+	}
+}
+
+// AcceptedRevival returns the Time of the last earlier restore that the source of this one knows to have been accepted, or 0.
+func (s *State) AcceptedRevival() uint64 { return s.meta(metaAccepted) }
+
+// rememberAcceptance records the state's last restore, if it was accepted, before another one replaces it.
+func (s *State) rememberAcceptance() {
+	accepted := s.Revived() > 0 && !s.Unaccepted()
+	if accepted && s.Format() >= 18 {
+		s.setMeta(metaAccepted, s.Revived())
 	}
 }
 

@@ -138,7 +138,7 @@ func (c RegisterChunkserver) apply(s *State) (any, error) {
 	} else {
 		cs.ID = chunk.ChunkserverID(s.next(counterChunkserver))
 	}
-	if c.Copies && len(s.seeking()) > 0 {
+	if c.Copies && len(s.AllSeeking()) > 0 {
 		cs.Awaited = true
 		s.awaitAgain(cs.Store)
 	}
@@ -187,7 +187,7 @@ func (c RemoveChunkserver) apply(s *State) (any, error) {
 	if c.Chunkserver != 0 && uint64(c.Chunkserver) <= s.last(counterChunkserver) && s.bucket(Chunkserver{}.table()).Get(Chunkserver{ID: c.Chunkserver}.key()) == nil {
 		return nil, nil // already removed
 	}
-	seeking := s.seeking()
+	seeking := s.AllSeeking()
 	if c.Chunkserver == 0 && c.Lost && len(seeking) > 0 && s.Format() >= 5 {
 		return nil, s.stopAwaiting(c.Pool)
 	}

@@ -131,7 +131,7 @@ func (s *State) CheckNewRange() error {
 		return errNotUpgraded
 	case s.FirstRange().Count == 0:
 		return refuse(BadStatus, "the default pool is waiting for its first drives: add or start them, or change its class or replica count with localsnap pool set default")
-	case len(s.seeking()) > 0 || slices.ContainsFunc(s.Chunkservers(), func(cs Chunkserver) bool { return cs.Unreported }):
+	case len(s.AllSeeking()) > 0 || slices.ContainsFunc(s.Chunkservers(), func(cs Chunkserver) bool { return cs.Unreported }):
 		return refuse(BadStatus, "the cluster was restored, and not all drives have reported their replicas: run localsnap doctor to list them")
 	}
 	return s.checkUpgraded()

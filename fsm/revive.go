@@ -106,7 +106,11 @@ func (c Revive) apply(s *State) (any, error) {
 	if c.Time <= s.Revived() {
 		return nil, nil
 	}
+	keepsLosses := !c.Restore && s.Format() >= 18 && !s.Settled() // the operator may have declared drives lost by now
 	s.recordIssued()
+	if c.Restore {
+		s.rememberAcceptance()
+	}
 	s.setMeta(metaRevived, c.Time)
 	s.forgetTerms()
 	must(s.bucket(bucketMeta).Delete([]byte(metaTicked))) // the time since a backup is no outage
@@ -132,7 +136,10 @@ func (c Revive) apply(s *State) (any, error) {
 	}
 	s.awaitChunkservers()
 	for _, p := range pools {
-		p.Awaited, p.Lost, p.Removed = c.Chunkservers, false, nil
+		p.Awaited = c.Chunkservers
+		if !keepsLosses {
+			p.Lost, p.Removed = false, nil
+		}
 		copysets := s.Copysets(p.Name)
 		if s.Format() >= 6 {
 			p.Restored, p.Holders = true, withMembers(p.Holders, copysets)
@@ -287,8 +294,8 @@ func (s *State) Awaited() (n int) {
 	return n
 }
 
-// seeking returns the copysets of all pools that have had no members since a revival.
-func (s *State) seeking() (copysets []chunk.CopysetID) {
+// AllSeeking returns the copysets of all pools that have had no members since a revival.
+func (s *State) AllSeeking() (copysets []chunk.CopysetID) {
 	if s.Revived() == 0 {
 		return nil
 	}

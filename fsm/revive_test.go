@@ -109,7 +109,9 @@ func TestAwaited(t *testing.T) {
 	do(t, f, RemoveChunkserver{Chunkserver: 0, Lost: true})
 	lost = true
 	expect(2, 1, 4)
-	do(t, f, Revive{Time: 300, Chunkservers: 5})
+	do(t, f, Revive{Time: 250, Chunkservers: 2}) // the leader only advances the numbers
+	expect(2, 1, 4)
+	do(t, f, Revive{Time: 300, Chunkservers: 5, Restore: true})
 	lost = false
 	expect(5, 1, 4)
 	refused(t, f, RemoveChunkserver{Chunkserver: 0}, NotExist)

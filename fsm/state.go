@@ -66,6 +66,7 @@ const (
 	metaTicked  = "ticked"  // Tick.Time of the last Tick
 	metaTerm    = "term"    // term of the last applied entry; see history.go
 
+	metaAccepted = "accepted" // see AcceptedRevival
 	metaPromised = "promised" // see Promised
 	metaLimited  = "limited"  // see Limited
 

@@ -157,6 +157,11 @@ type Chunkserver struct {
 	Forgetful bool   // it was found to have lost acknowledged writes during this leader's term
 	Traffic          // client I/O since its process started
 
+	// Resumed means that it took part in an earlier restore of the metadata, and Returned that it did not. They are set
+	// only while the leader cannot tell which side has the latest writes. Copysets wait until one side is removed as lost.
+	Resumed  bool `json:",omitempty"`
+	Returned bool `json:",omitempty"`
+
 	Recent *Recent `json:",omitempty"` // the latest part of Traffic
 
 	// Margin is the value of Free below which volumes grow only by small portions.

@@ -35,6 +35,10 @@ type RestoredAccessReply struct {
 	Snapshots []Snapshot // those whose shares are suspended
 
 	Unaccepted *UnacceptedRestore `json:",omitempty"` // the restore that waits for its acceptance; nil if there is none
+
+	// WaitingCopysets counts the copysets that have not located their replicas since the restore. The acceptance does not
+	// end their wait.
+	WaitingCopysets int `json:",omitempty"`
 }
 
 // UnacceptedRestore describes restored metadata that waits for [Client.AcceptRestoredAccess]. Until then, requests that

@@ -39,6 +39,9 @@ const (
 	Replaced Case = "replaced" // the role's disk is no longer trusted
 	Alone    Case = "alone"    // the cluster has no other intact metadata server
 	Unfixed  Case = "unfixed"  // no version fixes the bug that has stopped the servers
+
+	Written   Case = "written"   // clients have written since an earlier restore of the metadata
+	Unwritten Case = "unwritten" // they have not
 )
 
 func (c Case) text() string {
@@ -47,6 +50,10 @@ func (c Case) text() string {
 		return "if it is permanently lost"
 	case Unfixed:
 		return "if you cannot wait for such a version"
+	case Written:
+		return "to keep the writes since the earlier restore"
+	case Unwritten:
+		return "to keep the writes from before it"
 	case Alone:
 		return "if the cluster has no other intact server"
 	}

@@ -125,6 +125,9 @@ func reportSeeking(e *examination, seeking group, sparse bool) {
 	if seeking.copysets == 0 || len(e.away(func(c client.Chunkserver) bool { return c.Awaited })) > 0 { // see checkChunkservers
 		return
 	}
+	if reportFork(e) {
+		return
+	}
 	unlisted := client.Chunkserver{ID: 0} // stands for those that are not in the metadata
 	do := steps(hand("start the drives that joined after the backup"), e.anywhere("server").search("see what is missing", "copysets.*wait"), giveUp(Remove, unlisted))
 	if sparse { // they wait even then if no complete replica is left

@@ -53,6 +53,10 @@ var faultsOfNodes = map[string]func(*Evidence){
 	"a wrong MTU":       func(e *Evidence) { e.Fleet.Chunkservers[0].Links = []client.Link{{To: 2, Stalls: minStalls}} },
 	"a pulled cable":    func(e *Evidence) { e.Nodes.Nodes[0].Paths = []client.Path{{Node: "m2", State: client.PathFailed}} },
 
+	"two histories": func(e *Evidence) {
+		e.Pool.Copysets, e.Fleet.Chunkservers[0].Resumed, e.Fleet.Chunkservers[1].Returned = []client.Copyset{{}}, true, true
+	},
+
 	"a filling system disk": func(e *Evidence) { e.Nodes.Nodes[0].SystemDisks = []client.SystemDisk{{Size: 1000, Free: 50}} },
 	"a damaged server":      func(e *Evidence) { e.Servers.Servers[1] = damagedMember("s2") },
 	"a silent node":         func(e *Evidence) { e.Nodes.Nodes[0].Unreported = 60e6 },

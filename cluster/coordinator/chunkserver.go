@@ -136,7 +136,9 @@ func (s *chunkserver) register(ctx context.Context, req wire.Register) (wire.Reg
 	var registration fsm.RegisterChunkserver
 	var stranger *fleet.Stranger
 	err = cs.node.Read(ctx, func(state *fsm.State) error {
-		registration, stranger = fleet.Admit(state, s.cluster, store, req)
+		cs.mu.Lock()
+		defer cs.mu.Unlock()
+		registration, stranger = cs.fleet.Admit(state, s.cluster, store, req)
 		return nil
 	})
 	if err != nil {

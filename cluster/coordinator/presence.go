@@ -1,6 +1,7 @@
 package coordinator
 
 import (
+	"slices"
 	"time"
 
 	"github.com/localsnap/localsnap/chunkserver/chunk"
@@ -66,6 +67,12 @@ func Presences(f *fleet.Fleet, now time.Time) map[chunk.ChunkserverID]cluster.Pr
 		}
 	}
 	addLosses(presences, f)
+	if fork := f.Fork(); fork != nil {
+		for id, p := range presences {
+			p.Resumed, p.Returned = slices.Contains(fork.Resumed, id), slices.Contains(fork.Returned, id)
+			presences[id] = p
+		}
+	}
 	for _, v := range f.Vetoes(now) {
 		primary := f.Copysets()[v.Copyset].Primary
 		p := presences[primary]

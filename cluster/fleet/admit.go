@@ -18,7 +18,8 @@ import (
 //
 // A store of another cluster is always rejected, even if its IDs match ours: its data must be
 // neither counted nor dropped. So is an unknown store with replicas from before the last metadata
-// restore. It would have to drop them, although they may hold writes that the others lack.
+// restore. It would have to drop them, although they may hold writes that the others lack. The
+// exception is a store that provably has no such writes, and for which other copysets still wait.
 //
 // A store is also rejected if it has seen epochs or attachments that the metadata does not know,
 // because the metadata servers were rolled back. They would assign those numbers again. The caller
@@ -27,16 +28,19 @@ import (
 // While copysets are locating their replicas, the leader awaits every chunkserver that may have
 // some: one that reports replicas, or that belonged to this cluster and is no longer known. The
 // operator's count includes both.
-func Admit(state *fsm.State, cluster string, store uuid.UUID, said wire.Register) (fsm.RegisterChunkserver, *Stranger) {
+func (f *Fleet) Admit(state *fsm.State, cluster string, store uuid.UUID, said wire.Register) (fsm.RegisterChunkserver, *Stranger) {
 	known := slices.ContainsFunc(state.Chunkservers(), func(cs fsm.Chunkserver) bool { return cs.Store == store })
 	var past wire.Past
 	if said.Past != nil {
 		past = *said.Past
 	}
+	predatesRestore := past.Copies > 0 && state.Revived() > 0 && !state.Recent(past.Promised)
+	isLate := !known && predatesRestore && state.Settled()
+
 	switch {
 	case cluster != "" && cluster != state.Settings().Cluster.String():
 		return fsm.RegisterChunkserver{}, &Stranger{Address: said.Address, Copies: past.Copies, Cluster: cluster}
-	case !known && past.Copies > 0 && state.Revived() > 0 && state.Settled() && !state.Recent(past.Promised) && holdsResumed(state, said):
+	case isLate && holdsResumed(state, said) && !f.awaitsLate(state, said):
 		return fsm.RegisterChunkserver{}, &Stranger{Address: said.Address, Copies: past.Copies}
 	case cluster != "" && (state.Rejected(fsm.RejectChunkserver{Store: store, Address: said.Address}) || state.Predates(past.Attachment, epochsSeen(said))):
 		return fsm.RegisterChunkserver{}, &Stranger{Address: said.Address, Copies: past.Copies, Newer: true}

@@ -58,6 +58,10 @@ func (f *Fleet) Sealable(state *fsm.State) (orphans []chunk.Copyset, err error) 
 		}
 		orphans = append(orphans, own...)
 	}
+
+	if fork := f.Fork(); fork != nil {
+		return nil, errors.Join(append(waiting, fork)...)
+	}
 	return orphans, errors.Join(waiting...)
 }
 
@@ -181,11 +185,16 @@ func (f *Fleet) evidentlyCurrent(p fsm.Pool, found map[chunk.Member]wire.Sealed,
 // The pool's replica count may have been raised after the backup, so a copyset keeps all replicas
 // that have data, up to the largest possible count.
 func (f *Fleet) Adopt(orphans []chunk.Copyset, found map[chunk.CopysetID]map[chunk.Member]wire.Sealed, lost bool) (next []chunk.Copyset, err error) {
-	o := outlook{spans: f.spans, copies: f.cfg.Copies}
+	o, accepted := outlook{spans: f.spans, copies: f.cfg.Copies}, f.acceptedRestores()
 	var failures []error
 	for _, config := range orphans {
 		s := o.span(config.ID)
 		replicas, withData := f.usable(s, found[config.ID])
+		replicas, err := accepted.discount(config.ID, replicas, lost)
+		if err != nil {
+			failures = append(failures, err)
+			continue
+		}
 		copies := max(s.replicas, min(withData, fsm.MaxReplicas))
 		someWhole := slices.ContainsFunc(slices.Collect(maps.Values(replicas)), func(end wire.Sealed) bool { return end.Whole })
 		if (someWhole || lost) && gapsMayHideWrites(replicas, s.replicas) {
@@ -260,7 +269,7 @@ func assemble(config chunk.Copyset, found map[chunk.Member]wire.Sealed, copies i
 			m.State = chunk.InSync
 			inSync++
 		case end.Epoch > through && !lost:
-			return config, fmt.Errorf("chunkserver %d has a partial replica of copyset %d that is newer than any complete one", m.Chunkserver, config.ID)
+			return config, errNewerPartial(m.Chunkserver, config.ID)
 		default:
 			m.State = chunk.Syncing
 		}
@@ -271,6 +280,10 @@ func assemble(config chunk.Copyset, found map[chunk.Member]wire.Sealed, copies i
 	config.SetReplicaCount(copies)
 	config.Loss = laterLoss(config.Loss, latest.Loss)
 	return config, nil
+}
+
+func errNewerPartial(on chunk.ChunkserverID, copyset chunk.CopysetID) error {
+	return fmt.Errorf("chunkserver %d has a partial replica of copyset %d that is newer than any complete one", on, copyset)
 }
 
 // sameHistory reports whether two sealed replicas end with the same operation.

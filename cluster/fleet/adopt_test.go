@@ -100,19 +100,19 @@ func TestAdmit(t *testing.T) {
 		{cluster.String(), false, true},
 	} {
 		said.Past.Copies = count(tc.copies)
-		if r, stranger := Admit(state.State(), tc.cluster, store, said); stranger != nil || r.Copies != tc.want {
+		if r, stranger := New(Config{}).Admit(state.State(), tc.cluster, store, said); stranger != nil || r.Copies != tc.want {
 			t.Errorf("%+v: %+v, %+v", tc, r, stranger)
 		}
 	}
 	said.Past.Copies = 0
-	new, _ := Admit(state.State(), "", store, said)
+	new, _ := New(Config{}).Admit(state.State(), "", store, said)
 	if _, err := state.Apply(new); err != nil {
 		t.Fatal(err)
 	}
-	if again, _ := Admit(state.State(), cluster.String(), store, said); again.Copies {
+	if again, _ := New(Config{}).Admit(state.State(), cluster.String(), store, said); again.Copies {
 		t.Error("one that has registered as empty is taken for one with copies when it does so again")
 	}
-	if _, stranger := Admit(state.State(), uuid.NewString(), store, said); stranger == nil {
+	if _, stranger := New(Config{}).Admit(state.State(), uuid.NewString(), store, said); stranger == nil {
 		t.Error("one of another cluster is taken in, as its store has an id that is known")
 	}
 }

@@ -40,9 +40,6 @@ const slowReads = "cluster/fleet/slowreads.go"
 // churning is the file that notices endless moves, which the simulator must not have. It changes no placement.
 const churning = "cluster/fleet/churn.go"
 
-// unaccepted is the file for restores that wait for their acceptance, which the simulator lacks. Package role tests those.
-const unaccepted = "cluster/fleet/unaccepted.go"
-
 // untried are branches that no schedule takes, by file and the line on which they begin, and
 // why.
 var untried = map[string]string{
@@ -137,7 +134,7 @@ func TestBranches(t *testing.T) {
 		t.Fatal(err)
 	}
 	maps.DeleteFunc(counts, func(name string, _ stretches) bool {
-		return slices.Contains(vetoing, name) || slices.Contains([]string{unreadableRanges, slowReads, churning, unaccepted}, name)
+		return slices.Contains(vetoing, name) || slices.Contains([]string{unreadableRanges, slowReads, churning}, name)
 	})
 	gone := maps.Clone(untried)
 	for _, name := range slices.Sorted(maps.Keys(counts)) {

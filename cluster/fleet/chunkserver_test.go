@@ -158,8 +158,8 @@ func (cs *chunkserver) introduce() wire.Register {
 	said.JournalDevice, said.Past.LostJournal = cs.journalDevice(), cs.recovery.unlisted
 	for id, d := range cs.disks {
 		if d.exists() {
-			c := wire.PastCopyset{ID: chunk.CopysetID(id), Promised: d.promised, Empty: d.last == 0, Gap: chunk.HasGap(d.tokens)}
-			c.End, c.Unscrubbed = chunk.CopysetState{LastEpoch: d.lastEpoch, Last: d.last, Tokens: d.tokens}.End(), slices.Contains(cs.recovery.unscrubbed, c.ID)
+			c := wire.PastOf(chunk.CopysetState{Copyset: chunk.CopysetID(id), Promised: d.promised, LastEpoch: d.lastEpoch, Last: d.last, Tokens: d.tokens})
+			c.Unscrubbed, c.Resumption = slices.Contains(cs.recovery.unscrubbed, c.ID), cs.w.reported(c.Resumption)
 			*said.Past.Copysets = append(*said.Past.Copysets, c)
 		}
 		said.Past.Copies += min(1, int(d.last))

@@ -45,7 +45,7 @@ func (w *world) duplicate(cs *chunkserver, begin func(end func())) {
 		if w.now-cs.heard < time.Second && cs.session == original && cs.frozen <= w.now {
 			w.fail(unique, "a copy of chunkserver %d is admitted %v after its last heartbeat", id, w.now-cs.heard)
 		}
-		registration, _ := fleet.Admit(w.state.State(), cluster, store, said)
+		registration, _ := l.fleet.Admit(w.state.State(), cluster, store, said)
 		s := fleet.NewSession()
 		known := w.must(registration).(fsm.Chunkserver)
 		l.fleet.Register(l.time(), s, known, said)

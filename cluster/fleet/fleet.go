@@ -161,6 +161,7 @@ type Fleet struct {
 	addresses    map[chunk.ChunkserverID]string
 	moves        int    // version of addresses
 	kept         uint64 // the metadata clock
+	revivals     revivals
 	clock        clock
 	activity     activity
 
@@ -241,6 +242,7 @@ func (f *Fleet) Learn(now time.Time, state *fsm.State) (changed bool) {
 		changed = f.index() || changed
 	}
 	f.lastCopies.waivers = state.Waivers()
+	f.revivals = revivalsOf(state)
 	f.idle = f.idle && !changed
 	return changed
 }

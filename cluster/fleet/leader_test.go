@@ -510,7 +510,7 @@ func (l *leader) tick() {
 func (l *leader) register(cs *chunkserver, s *fleet.Session) (reply wire.Registered, refused *fleet.Stranger) {
 	l.fleet.Hear(l.time(), s)
 	said := cs.introduce()
-	registration, stranger := fleet.Admit(l.w.state.State(), cs.cluster, cs.store, said)
+	registration, stranger := l.fleet.Admit(l.w.state.State(), cs.cluster, cs.store, said)
 	l.learn()
 	if stranger == nil {
 		stranger = l.fleet.OlderCopy(l.time(), said)

@@ -265,7 +265,10 @@ func (cs *chunkserver) seal(orphans []chunk.Copyset, done func([]wire.Sealed, er
 		s := cs.core(config.ID)
 		ticket := s.ticket(func(r replica.Reply) {
 			errs = append(errs, r.Err)
-			ends = append(ends, wire.Sealed{Copyset: config.ID, Epoch: r.LastEpoch, LSN: r.Last, Whole: s.disk.whole != 0, InSync: s.disk.whole, Loss: r.Loss, Gap: r.Gap})
+			ends = append(ends, wire.Sealed{
+				Copyset: config.ID, Epoch: r.LastEpoch, LSN: r.Last, Whole: s.disk.whole != 0, InSync: s.disk.whole, Loss: r.Loss, Gap: r.Gap,
+				Resumption: cs.w.reported(r.Resumption),
+			})
 			if len(ends) == len(orphans) {
 				done(ends, errors.Join(errs...))
 			}

@@ -351,7 +351,7 @@ func TestRollbackAtOtherAddress(t *testing.T) {
 		if stranger := l.fleet.OlderCopy(l.time(), said); stranger != nil {
 			w.fail(helpful, "the original is lost, and the copy gets: %v", stranger.Refusal())
 		}
-		registration, _ := fleet.Admit(w.state.State(), cs.cluster, cs.store, said)
+		registration, _ := l.fleet.Admit(w.state.State(), cs.cluster, cs.store, said)
 		s := fleet.NewSession()
 		l.fleet.Register(l.time(), s, w.must(registration).(fsm.Chunkserver), said)
 		l.learn()
@@ -396,7 +396,7 @@ func TestRollbackOfMetadata(t *testing.T) {
 		w.chunkservers[0].die()
 		w.run(w.now+resumed, nil)
 		for _, cs := range w.chunkservers {
-			_, stranger := fleet.Admit(old.State(), cs.cluster, cs.store, cs.introduce())
+			_, stranger := w.leader.fleet.Admit(old.State(), cs.cluster, cs.store, cs.introduce())
 			if stranger == nil || !stranger.Newer || !errors.Is(stranger.Refusal(), wire.ErrForeign) {
 				w.fail(outrun, "chunkserver %d is admitted", cs.id)
 			}

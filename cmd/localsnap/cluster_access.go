@@ -43,6 +43,12 @@ That includes users with certificates, which are not suspended: a user that was 
 const stakes = `Once you accept the restore, the later snapshots and the clones that read from them are permanently lost.
 If a backup or a server's directory may be newer, compare it with localsnap cluster restore SOURCE --dry-run, and restore it instead.`
 
+// stillWaiting follows the stakes if copysets have not located their replicas.
+const stillWaiting = `
+%s for drives that may have the latest writes, and the acceptance does not end that wait.
+Start those drives. If they are permanently lost, localsnap doctor prints the command that gives them up.
+`
+
 var errNotAccepted = errors.New("nothing was accepted: follow the steps above, and then add --yes")
 
 // awaitsAcceptance reports whether the cluster has refused a request because its restore is not accepted.
@@ -61,7 +67,9 @@ func (c *clusterAcceptAccess) Run(ctx context.Context, a *access) error {
 		Tokens     []client.Token
 		Snapshots  []client.Snapshot
 		Unaccepted *client.UnacceptedRestore `json:",omitempty"`
-	}{waiting.Tokens, waiting.Snapshots, waiting.Unaccepted}
+
+		WaitingCopysets int `json:",omitempty"`
+	}{waiting.Tokens, waiting.Snapshots, waiting.Unaccepted, waiting.WaitingCopysets}
 
 	outcome := "no restore waits, and no token or share is suspended"
 	if subject := subjectOfAcceptance(waiting); subject != "" {
@@ -71,6 +79,9 @@ func (c *clusterAcceptAccess) Run(ctx context.Context, a *access) error {
 		fmt.Fprintln(a.err, repeatRevocations)
 		if restore := waiting.Unaccepted; restore != nil {
 			fmt.Fprintf(a.err, "\n%s\n%s\n", lastChangeText(fsm.LastChange(*restore)), stakes)
+		}
+		if waiting.WaitingCopysets > 0 {
+			fmt.Fprintf(a.err, stillWaiting, english.Plural(waiting.WaitingCopysets, "copyset waits", "copysets wait"))
 		}
 		if err := c.confirm(ctx, a, "Accept "+subject+"?"); err != nil {
 			return err

@@ -14,7 +14,6 @@ import (
 	"github.com/google/uuid"
 
 	"github.com/localsnap/localsnap/api/client"
-	"github.com/localsnap/localsnap/chunkserver/chunk"
 	"github.com/localsnap/localsnap/chunkserver/liveness"
 	"github.com/localsnap/localsnap/chunkserver/store"
 	"github.com/localsnap/localsnap/chunkserver/volume"
@@ -251,23 +250,8 @@ func TestUnacceptedRestorePromotesNoOutdatedReplica(t *testing.T) {
 		ctx, cancel := context.WithTimeout(t.Context(), patience)
 		defer cancel()
 		v := startFleetWith(t, Server{ReplaceAfter: 5 * time.Second}, nil).views(ctx, scattered(1)[:4]...)
-		v.create("/v", 1)
-		v.write("/v", v.places...)
-		older := v.backup()
-
-		v.stop(&v.chunkservers[0])
-		added := []int{v.addDisk(""), v.addDisk(""), v.addDisk("")}
-		for _, id := range []uint64{2, 3} {
-			v.must(v.users.DrainChunkserver(v.ctx, client.DrainChunkserverRequest{ID: id}), "drain")
-		}
-		v.await("the replicas to move", func() bool {
-			return v.every(func(set chunk.Copyset) bool { return set.Member(2) == nil && set.Member(3) == nil })
-		})
-		v.write("/v", v.places...)
+		older, added := v.moveToNewDrives()
 		newer := v.backup()
-		for _, i := range added {
-			v.stop(&v.chunkservers[i])
-		}
 
 		v.restoreUnaccepted(older, time.Now())
 		v.startChunkserver(0)
@@ -308,8 +292,11 @@ func TestAcceptanceMutants(t *testing.T) {
 		{Name: "expire in a tick", File: state + "clock.go", Old: "if s.Unaccepted() {", New: "if false {", By: nothing, Says: "snapshots have changed"},
 		{Name: "confirm pools", File: leader + "pool.go", Old: "r.checkAccepted() != nil", New: "false", By: nothing, Says: "reconcile_copysets fails"},
 		{Name: "erase drives", File: "../../cluster/internal/nodes/safety.go", Old: "if v.unaccepted {", New: "if false {", By: nothing, Says: "CheckErase does not wait"},
-		{Name: "resume from outdated replicas", File: "../../cluster/fleet/unaccepted.go", Old: "!state.Unaccepted()", New: "true",
-			By: "TestUnacceptedRestorePromotesNoOutdatedReplica", Says: lostData},
+		{Name: "resume from outdated replicas", File: "../../cluster/fleet/partial.go", Old: "if state.Lost(p.Name) {", New: "if state.Lost(p.Name) || !state.Unaccepted() {",
+			By: "TestAcceptanceWaitsForNewerDrives", Says: "have resumed"},
+		{Name: "promote outdated replicas", File: "../../cluster/fleet/rerestore.go", Old: "if r.Unchanged && !a.include(end.Epoch) {", New: "if false {",
+			More: []mutants.Edit{{Old: "if len(fork.Returned) == 0 {", New: "if true {"}},
+			By:   "TestSecondRestoreKeepsReturnedDrives", Says: lostData},
 		command("Delete", model, "DeleteFile does not wait"),
 		command("Recover", model, "Recover does not wait"),
 		command("DeleteSnapshot", nothing, "DeleteSnapshot does not wait"),

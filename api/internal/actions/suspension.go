@@ -10,6 +10,7 @@ import (
 func listRestoredAccess(p *params) operation {
 	return query(func(s *fsm.State) (reply, error) {
 		answer := &client.RestoredAccessReply{Tokens: []client.Token{}, Snapshots: []client.Snapshot{}, Unaccepted: unacceptedRestore(s)}
+		answer.WaitingCopysets = len(s.AllSeeking())
 		tokens, shared := suspendedAccess(s, p.now)
 		for _, t := range tokens {
 			answer.Tokens = append(answer.Tokens, renderToken(t))

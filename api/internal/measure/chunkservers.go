@@ -64,6 +64,7 @@ func (c Cluster) Chunkservers(strangers []cluster.Stranger) client.ChunkserversR
 			ReadLatency: uint64(p.ReadLatency.Microseconds()), ResyncDelay: client.ResyncDelay(p.ResyncDelay), ResyncIn: uint64(p.ResyncIn.Microseconds()),
 			JournalDevice: p.JournalDevice, Gaps: p.Gaps, Unscrubbed: p.Unscrubbed,
 			ForgetfulDrive: p.ForgetfulDrive, ForgetfulJournal: p.ForgetfulJournal, MissingFile: p.MissingFile,
+			Resumed: p.Resumed, Returned: p.Returned,
 		})
 	}
 	return answer
