@@ -61,7 +61,8 @@ func (w *world) restoreTo(kept []fsm.Command, late *chunkserver, miscounts int) 
 	w.recover()
 	time := w.state.State().Renewal(clock, w.rng.Uint64())
 	w.must(fsm.Upgrade{Format: fsm.Format})
-	w.revive(fsm.Revive{Time: time, Chunkservers: chunkservers})
+	w.revive(fsm.Revive{Time: time, Chunkservers: chunkservers, Restore: true})
+	w.acceptAsIs()
 	for _, known := range w.state.State().Chunkservers() { // who will never come back is given up
 		if !slices.ContainsFunc(w.chunkservers, func(cs *chunkserver) bool { return cs.store == known.Store && !cs.left && cs != late }) {
 			w.logf("chunkserver %d is given up", known.ID)
@@ -77,6 +78,19 @@ func (w *world) restoreTo(kept []fsm.Command, late *chunkserver, miscounts int) 
 		w.forgetCopysets()
 	}
 	w.restored(len(kept))
+}
+
+// acceptAsIs accepts a restore at once. The simulator has no liveness records, so all volumes count as intact.
+func (w *world) acceptAsIs() {
+	var records []chunk.Liveness
+	state := w.state.State()
+	for _, r := range state.UnverifiedRanges() {
+		for _, id := range state.Unverified(r) {
+			records = append(records, chunk.Liveness{Volume: id})
+		}
+	}
+	w.must(fsm.VerifyVolumes{Records: records})
+	w.must(fsm.AcceptRestoredAccess{})
 }
 
 // recover has an operator do what doctor says until copysets have found their copies.
@@ -175,7 +189,8 @@ func (l *leader) adopt() {
 				l.learn()
 				l.tell()
 			}
-			if err != nil && !w.bereft && sealed && (!w.pooled || allThere) {
+			mustResume := !w.bereft && sealed && (!w.pooled || allThere)
+			if err != nil && mustResume && !w.onlyShortOnesWait(found) {
 				w.fail(counted, "members in sync are there, and copysets wait: %v", err)
 			}
 		}
@@ -214,6 +229,21 @@ func (l *leader) adopt() {
 		})
 	}
 	l.later(5*time.Second, func() { end(errors.New("a chunkserver does not answer")) })
+}
+
+// onlyShortOnesWait reports whether each sealed copyset that still waits has fewer replicas than the restored pool. Its
+// count may have changed since the backup, but the leader cannot tell that from replicas on unknown chunkservers.
+func (w *world) onlyShortOnesWait(found map[chunk.CopysetID]map[chunk.Member]wire.Sealed) bool {
+	for id, replicas := range found {
+		held := 0
+		for _, end := range replicas {
+			held += count(end.Whole || end.LSN > 0)
+		}
+		if config := w.configs()[id]; len(config.Members) == 0 && held >= w.replicasOf(config) {
+			return false
+		}
+	}
+	return true
 }
 
 // hasAllCounted reports whether an operator has counted right, and all are connected.
