@@ -61,6 +61,9 @@ func (a Address) ClientsByToken() map[TokenHash]string {
 type SetAddress struct {
 	IP    netip.Addr `json:",omitzero"`
 	Hosts []string   `json:",omitempty"`
+
+	// Undo marks the removal of an address that has never worked. [State.RemovedAddress] then returns its earlier result.
+	Undo bool `json:",omitempty" since:"18,drop"`
 }
 
 // Check returns the error with which every state refuses to set the address.
@@ -82,6 +85,9 @@ func (c SetAddress) Check() error {
 func (c SetAddress) apply(s *State) (any, error) {
 	if !c.IP.IsValid() {
 		s.dropAddress()
+		if !c.Undo {
+			s.forgetRemovedAddress()
+		}
 		return nil, nil
 	}
 	if err := c.Check(); err != nil {

@@ -82,7 +82,7 @@
 //   - Moves: move.go, movejob.go, movestep.go, moverepair.go, moveswap.go, tombstone.go
 //   - Backups of volumes: lastbackup.go, standby.go, activation.go, backupjob.go, backuprun.go, runner.go
 //   - Replicas: chunkserver.go, pool.go, range.go, spread.go, copyset.go, current.go, position.go, rebuild.go
-//   - Disasters: revive.go, acceptance.go, unfenced.go, liveness.go, mismatch.go, loss.go, unreadable.go
+//   - Disasters: revive.go, acceptance.go, aftermath.go, unfenced.go, liveness.go, mismatch.go, loss.go, unreadable.go
 //   - The cluster: settings.go, address.go, clock.go, server.go, node.go, nodejob.go
 //   - Credentials: token.go, manager.go, suspension.go, login.go, machine.go
 //   - Users: user.go, username.go, userdeletion.go, userpurge.go

@@ -37,7 +37,7 @@ import (
 //   - The deletion of a user may have been undone, so all are canceled (see userdeletion.go).
 //   - A job on a node or drive may have been canceled, so all end.
 //   - The original cluster may still use its repositories, so all backup jobs are paused.
-//   - It may also still hold its address, so that setting is removed.
+//   - It may also still hold its address, so that setting is removed, and only remembered (see aftermath.go).
 //
 // A wall clock may have been wrong, then or now. If chunkservers report larger numbers, the leader
 // revives the state again with a larger Time. No number is allocated before that is known.
@@ -117,6 +117,7 @@ func (c Revive) apply(s *State) (any, error) {
 	must(s.bucket(bucketMeta).Delete(keyRejected))
 	s.dropJoinTokens(func(JoinToken) bool { return true })
 	if c.Restore {
+		s.recordAftermath()
 		s.dropAddress()
 		s.suspendAccess()
 		s.cancelUserDeletions(c.Now)

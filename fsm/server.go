@@ -27,5 +27,7 @@ func (c NoteServers) apply(s *State) (any, error) {
 	data, err := json.Marshal(c.Directories)
 	must(err)
 	must(s.bucket(bucketMeta).Put(keyServers, data))
+
+	s.forgetDroppedServers(func(id string) bool { return c.Directories[id] != uuid.Nil })
 	return nil, nil
 }

@@ -31,8 +31,10 @@ type SetAddressRequest struct {
 	Host    []string // DNS names for its certificate and its plain port; they replace the earlier ones
 }
 
-// RemoveAddressRequest is the request of [Client.RemoveAddress]. It has no parameters.
-type RemoveAddressRequest struct{}
+// RemoveAddressRequest is the request of [Client.RemoveAddress].
+type RemoveAddressRequest struct {
+	Undo bool // it takes back a SetAddress that has not worked, so [NodesReply.RemovedAddress] returns
+}
 
 // AllowClientRequest is the request of [Client.AllowClient].
 type AllowClientRequest struct {
@@ -62,6 +64,13 @@ func (a *ClusterAddress) Holders() (names []string) {
 		}
 	}
 	return names
+}
+
+// RemovedAddress is the setting of the cluster's address that a restore of the metadata has removed.
+type RemovedAddress struct {
+	Address string        // the IP address
+	Hosts   []string      `json:",omitempty"` // its DNS names
+	Clients []PlainClient `json:",omitempty"` // the clients that the restored metadata had allowed
 }
 
 // PlainClient is a client of the plain port. Its fields are as in [AllowClientRequest].

@@ -51,6 +51,9 @@ type ServersReply struct {
 	MayFail int      // number of further servers that can fail without loss of quorum
 	Servers []Server // the metadata servers
 
+	// Restored is set if the cluster continues from a restore of its metadata, whether or not that is accepted.
+	Restored bool `json:",omitempty"`
+
 	// MetadataBytes is the size of the leader's metadata. From MetadataLimit on, the leader refuses new volumes,
 	// snapshots and clones.
 	MetadataBytes uint64 `json:",omitempty"`

@@ -109,6 +109,9 @@ type NodesReply struct {
 	Restart *Restart `json:",omitempty"` // the latest rolling restart, if there was one
 
 	Address *ClusterAddress `json:",omitempty"` // the cluster's address; nil if it has none
+
+	// RemovedAddress is the address that a restore of the metadata has removed, until an address is set or removed.
+	RemovedAddress *RemovedAddress `json:",omitempty"`
 }
 
 // Node is a machine that runs some of the cluster's roles.
@@ -139,6 +142,8 @@ type Node struct {
 	// SystemDisks has the file system of its own directory and, if that is another one, that of its metadata
 	// server. It is empty without a recent report.
 	SystemDisks []SystemDisk `json:",omitempty"`
+	// DroppedServer is the ID of its metadata server, if a restore of the metadata has dropped that, and it has not joined again.
+	DroppedServer string `json:",omitempty"`
 	// ServerDamage is set while its metadata server cannot use its directory, even if that server is not a member.
 	ServerDamage *ServerDamage `json:",omitempty"`
 	// ClockOffset is the number of microseconds by which its clock is ahead of the leader's; nil if unknown.

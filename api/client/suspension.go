@@ -39,6 +39,9 @@ type RestoredAccessReply struct {
 	// WaitingCopysets counts the copysets that have not located their replicas since the restore. The acceptance does not
 	// end their wait.
 	WaitingCopysets int `json:",omitempty"`
+
+	// Events name the changes of that restore: the clones that have lost their expiry, and the canceled deletions of users.
+	Events []Event `json:",omitempty"`
 }
 
 // UnacceptedRestore describes restored metadata that waits for [Client.AcceptRestoredAccess]. Until then, requests that

@@ -21,16 +21,16 @@ type clusterAcceptAccess struct {
 }
 
 func (*clusterAcceptAccess) Help() string {
-	return `After localsnap cluster restore, the cluster only serves reads, so you can still restore another source instead.
+	return `After a restore of the metadata, the cluster only serves reads, so you can still restore another source instead.
 This command accepts the restore. The cluster then serves writes and changes, and permanently frees the data of the
 snapshots that are newer than the restored metadata.
 
 A restore also suspends all tokens and shares, because it cannot know which were revoked after the backup. The
 acceptance makes them work again.
 
-The command prints the time of the metadata's last change, lists the tokens and shares, and asks first. It needs a
-server's admin socket, an administrator's certificate, or an administrator's token that is newer than the restore.
-For example:
+The command prints the time of the metadata's last change, and asks first. It lists the tokens and shares, the clones
+that have lost their expiry, and the users whose deletion was canceled. It needs a server's admin socket, an
+administrator's certificate, or an administrator's token that is newer than the restore. For example:
 
   localsnap cluster accept-access --socket /var/lib/localsnap/server/admin.sock`
 }
@@ -67,15 +67,17 @@ func (c *clusterAcceptAccess) Run(ctx context.Context, a *access) error {
 		Tokens     []client.Token
 		Snapshots  []client.Snapshot
 		Unaccepted *client.UnacceptedRestore `json:",omitempty"`
+		Events     []client.Event            `json:",omitempty"`
 
 		WaitingCopysets int `json:",omitempty"`
-	}{waiting.Tokens, waiting.Snapshots, waiting.Unaccepted, waiting.WaitingCopysets}
+	}{waiting.Tokens, waiting.Snapshots, waiting.Unaccepted, waiting.Events, waiting.WaitingCopysets}
 
 	outcome := "no restore waits, and no token or share is suspended"
 	if subject := subjectOfAcceptance(waiting); subject != "" {
 		if err := printSuspended(a.err, waiting); err != nil {
 			return err
 		}
+		printRestoreEvents(a.err, waiting.Events)
 		fmt.Fprintln(a.err, repeatRevocations)
 		if restore := waiting.Unaccepted; restore != nil {
 			fmt.Fprintf(a.err, "\n%s\n%s\n", lastChangeText(fsm.LastChange(*restore)), stakes)
@@ -140,4 +142,17 @@ func printSuspended(w io.Writer, suspended client.RestoredAccessReply) error {
 		fmt.Fprintln(w)
 	}
 	return nil
+}
+
+// printRestoreEvents prints the changes that the restore itself has made, each with the step that takes it back.
+func printRestoreEvents(w io.Writer, events []client.Event) {
+	if len(events) == 0 {
+		return
+	}
+
+	fmt.Fprintln(w, "The restore has made these changes:")
+	for _, e := range events {
+		fmt.Fprintf(w, "  %s\n  -> after the acceptance, %s\n", plain(e.What), plain(e.Do))
+	}
+	fmt.Fprintln(w)
 }

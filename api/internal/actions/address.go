@@ -21,10 +21,11 @@ func setAddress(p *params) operation {
 	return start(inventory.Job{Kind: inventory.SetAddress, IP: c.IP, Hosts: c.Hosts})
 }
 
-func removeAddress(*params) operation { return just(fsm.SetAddress{}) }
+func removeAddress(p *params) operation { return just(fsm.SetAddress{Undo: p.flag("Undo")}) }
 
 func probeAddress(_ Metadata, s *fsm.State, _ *params) string {
-	return fingerprint(s.Address().Version)
+	_, remembered := s.RemovedAddress()
+	return fingerprint(s.Address().Version) + fingerprint(remembered)
 }
 
 func renderAddress(a *inventory.AddressStatus) *client.ClusterAddress {
@@ -41,6 +42,20 @@ func renderAddress(a *inventory.AddressStatus) *client.ClusterAddress {
 			Name: n.Name, Reports: n.Reports, OffSubnet: n.OffSubnet, Holds: n.Holds, Moving: n.Moving, Current: n.Current,
 			Fault: n.Fault, Tried: client.AddressTries(n.Tried),
 		})
+	}
+	return rendered
+}
+
+// removedAddress returns the address that a restore has removed, or nil.
+func removedAddress(s *fsm.State) *client.RemovedAddress {
+	a, found := s.RemovedAddress()
+	if !found {
+		return nil
+	}
+
+	rendered := &client.RemovedAddress{Address: a.IP.String(), Hosts: a.Hosts}
+	for _, c := range a.Clients {
+		rendered.Clients = append(rendered.Clients, client.PlainClient{Client: vip.ClientText(c.Network), For: c.User, Admin: c.Admin})
 	}
 	return rendered
 }

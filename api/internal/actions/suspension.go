@@ -18,6 +18,9 @@ func listRestoredAccess(p *params) operation {
 		for _, n := range shared {
 			answer.Snapshots = append(answer.Snapshots, renderSnapshot(s, n))
 		}
+		for _, e := range s.RestoreEvents() {
+			answer.Events = append(answer.Events, renderEvent(e))
+		}
 		return answer, nil
 	})
 }
