@@ -77,10 +77,7 @@ func (r Restore) bootstrap(from string, revival fsm.Revive) (err error) {
 // claimEmpty creates and locks dir, and removes the files of an interrupted Bootstrap. It fails if
 // dir has other content.
 func claimEmpty(dir string) (_ *os.File, err error) {
-	if err := durable.MkdirAll(dir, 0o700); err != nil {
-		return nil, err
-	}
-	lock, err := os.Open(dir)
+	lock, err := lockForRestore(dir)
 	if err != nil {
 		return nil, err
 	}
@@ -89,9 +86,6 @@ func claimEmpty(dir string) (_ *os.File, err error) {
 			flock.Close(lock)
 		}
 	}()
-	if err := flock.Try(lock); err != nil {
-		return nil, fmt.Errorf("lock %s, which another restore may be using: %w", dir, err)
-	}
 	names, err := lock.Readdirnames(0)
 	if err != nil {
 		return nil, err
@@ -101,8 +95,7 @@ func claimEmpty(dir string) (_ *os.File, err error) {
 		leftovers = []string{recordFile, "snapshots", restoreDir} // in the order of removal
 	}
 	for _, name := range names {
-		// A server that refuses to start leaves its lock file.
-		if name != "lost+found" && name != "process.lock" && !slices.Contains(leftovers, name) {
+		if !belongsToNoMember(name) && !slices.Contains(leftovers, name) {
 			return nil, fmt.Errorf("%s is not empty: move its content, such as %q, elsewhere, or choose another directory", dir, name)
 		}
 	}
@@ -113,6 +106,27 @@ func claimEmpty(dir string) (_ *os.File, err error) {
 	}
 	return lock, nil
 }
+
+// lockForRestore creates and locks dir.
+func lockForRestore(dir string) (*os.File, error) {
+	if err := durable.MkdirAll(dir, 0o700); err != nil {
+		return nil, err
+	}
+	lock, err := os.Open(dir)
+	if err != nil {
+		return nil, err
+	}
+
+	if err := flock.Try(lock); err != nil {
+		lock.Close()
+		return nil, fmt.Errorf("lock %s, which another restore may be using: %w", dir, err)
+	}
+	return lock, nil
+}
+
+// belongsToNoMember reports whether a directory with this entry still counts as empty. A server that refuses to start
+// leaves its lock file.
+func belongsToNoMember(name string) bool { return name == "lost+found" || name == "process.lock" }
 
 // checkRestoreComplete returns an error if a Bootstrap in dir has not reached its commit point.
 func checkRestoreComplete(dir string) error {
@@ -182,7 +196,7 @@ func revive(state *fsm.FSM, revival fsm.Revive) (source RestoredState, _ error) 
 			return errors.New("the cluster never had enough drives for a pool, so it has no data to recover: create a new cluster instead")
 		}
 		revival.Chunkservers = max(revival.Chunkservers, len(s.Chunkservers()))
-		source = RestoredState{Format: s.Format(), LastChange: s.LastChange()}
+		source = RestoredState{Format: s.Format(), LastChange: s.LastChange(), Servers: serversOfNodes(s)}
 		revival.Restore, revival.Source = true, source.LastChange
 		revival.Now = uint64(time.Now().UnixMicro())
 		revival.Time = s.Renewal(revival.Time, rand.Uint64())
@@ -198,6 +212,16 @@ func revive(state *fsm.FSM, revival fsm.Revive) (source RestoredState, _ error) 
 	}
 	debug.FreeOSMemory()
 	return source, nil
+}
+
+// serversOfNodes returns the API addresses of the nodes that have reported a metadata server, and are not retired.
+func serversOfNodes(s *fsm.State) (addresses []string) {
+	for _, n := range s.NodeRecords() {
+		if n.Server != "" && !n.Retired() {
+			addresses = append(addresses, n.Address)
+		}
+	}
+	return addresses
 }
 
 // moveToSnapshot stores a state as the member's first Raft snapshot. It discards the state before that snapshot is
@@ -277,7 +301,14 @@ func (f *files) members(c Config) ([]raft.Server, error) {
 	return members.Servers, nil
 }
 
-// checkUnreachable returns an error if one of the members accepts a connection.
+// A RespondsError refuses a restore, because a member of the source's cluster accepts connections at its Raft address.
+type RespondsError struct{ ID, Address string }
+
+func (e *RespondsError) Error() string {
+	return fmt.Sprintf("server %s responds at %s: a restore requires that all other servers are lost; if they are, stop the process at that address", e.ID, e.Address)
+}
+
+// checkUnreachable returns a *RespondsError if one of the members accepts a connection.
 func (c Config) checkUnreachable(members []raft.Server) error {
 	for _, m := range members {
 		ctx, cancel := context.WithTimeout(context.Background(), time.Second)
@@ -285,7 +316,7 @@ func (c Config) checkUnreachable(members []raft.Server) error {
 		cancel()
 		if err == nil {
 			conn.Close()
-			return fmt.Errorf("server %s responds at %s: a restore requires that all other servers are lost; if they are, stop the process at that address", m.ID, m.Address)
+			return &RespondsError{ID: string(m.ID), Address: string(m.Address)}
 		}
 	}
 	return nil

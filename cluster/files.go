@@ -1,6 +1,7 @@
 package cluster
 
 import (
+	"cmp"
 	"encoding/json"
 	"errors"
 	"fmt"
@@ -40,7 +41,7 @@ func openFiles(c Config) (_ *files, err error) {
 	if err := durable.MkdirAll(c.Dir, 0o700); err != nil {
 		return nil, fileError(c.Dir, err)
 	}
-	if err := checkRestoreComplete(c.Dir); err != nil {
+	if err := cmp.Or(checkNoReplacement(c.Dir), checkRestoreComplete(c.Dir)); err != nil {
 		return nil, fileError(c.Dir, err)
 	}
 

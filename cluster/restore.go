@@ -45,6 +45,7 @@ type restoreRecord struct {
 type RestoredState struct {
 	Format     uint64
 	LastChange fsm.LastChange
+	Servers    []string `json:",omitempty"` // the API addresses of its nodes with a metadata server
 }
 
 // PredatesLiveness reports whether the metadata is older than the liveness records on the drives. Those cannot reveal
@@ -78,6 +79,40 @@ func (r Restore) Finished() (time.Time, error) {
 			"to restore again, move its content elsewhere, or choose another directory", r.Member.Dir, record.Source)
 	}
 	return record.Time, nil
+}
+
+// Repeats reports whether this restore has created the member's directory. Without a Source, it continues from that
+// directory, and so repeats any restore whose flags it does not change. It changes nothing, so the member may be running.
+func (r Restore) Repeats() bool {
+	if r.Source != "" {
+		finished, _ := r.Finished() // it fails for another restore
+		return !finished.IsZero()
+	}
+
+	record, err := readRestoreRecord(r.Member)
+	sameCount := r.Chunkservers == 0 || r.Chunkservers == record.Chunkservers
+	sameEnd := r.BeforeEntry == 0 || r.BeforeEntry == record.BeforeEntry
+	return err == nil && sameCount && sameEnd
+}
+
+// AwaitsAcceptance reports whether the directory of the stopped member has an intact restore that is not accepted, and
+// that no other member has joined. That member only needs to be started.
+func (r Restore) AwaitsAcceptance() (awaits bool) {
+	c := r.Member.withDefaults()
+	f, err := openFiles(c)
+	if err != nil {
+		return false
+	}
+	defer f.Close()
+
+	if members, err := f.members(c); err != nil || len(members) != 1 {
+		return false
+	}
+	err = f.state.View(func(s *fsm.State) error {
+		awaits = s.Unaccepted()
+		return nil
+	})
+	return awaits && err == nil
 }
 
 // Restored describes the source of a finished restore.
