@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"context"
 	"encoding/json"
+	"errors"
 	"fmt"
 	"io"
 	"os"
@@ -96,6 +97,7 @@ type serverSite struct {
 	dir     string
 	ids     []string
 	running map[string]*launch.Role
+	stopped map[string]bool
 
 	fromBackup bool // selects one of two alternative restores
 }
@@ -104,7 +106,7 @@ type serverSite struct {
 func newServerSite(t *testing.T, command string, servers int) *serverSite {
 	ctx, cancel := context.WithTimeout(t.Context(), 2*time.Minute)
 	t.Cleanup(cancel)
-	s := &serverSite{dir: t.TempDir(), running: make(map[string]*launch.Role)}
+	s := &serverSite{dir: t.TempDir(), running: make(map[string]*launch.Role), stopped: make(map[string]bool)}
 	port := freePorts(t)
 	var addresses, members []string
 	for i := range servers {
@@ -118,7 +120,9 @@ func newServerSite(t *testing.T, command string, servers int) *serverSite {
 	for i, id := range s.ids {
 		flags := fmt.Sprintf("--data=%s/%s/server %s", s.dir, id, strings.Join(members, " "))
 		if command == "node" {
-			flags = fmt.Sprintf("--data=%s/%s --role=server --address=127.0.0.%d --port=%d %s", s.dir, id, i+1, port, all)
+			flags = fmt.Sprintf("--role=server --address=127.0.0.%d --port=%d %s", i+1, port, all)
+			s.writeNodeConf(id, flags)
+			flags += " --data=" + filepath.Join(s.dir, id)
 		}
 		if err := os.WriteFile(s.conf(id), fmt.Appendf(nil, "%s --id=%s --linger=0s %s", command, id, flags), 0o600); err != nil {
 			t.Fatal(err)
@@ -140,6 +144,15 @@ func newServerSite(t *testing.T, command string, servers int) *serverSite {
 	return s
 }
 
+// writeNodeConf writes the file from which localsnap node restore learns a node's flags.
+func (s *serverSite) writeNodeConf(id, flags string) {
+	dir := filepath.Join(s.dir, id)
+	conf := fmt.Appendf(nil, "LOCALSNAP_NODE=--id=%s %s\n", id, flags)
+	if err := errors.Join(os.Mkdir(dir, 0o700), os.WriteFile(filepath.Join(dir, "node.conf"), conf, 0o600)); err != nil {
+		s.t.Fatal(err)
+	}
+}
+
 func (s *serverSite) conf(id string) string { return filepath.Join(s.dir, id+".conf") }
 
 func (s *serverSite) backup() string { return filepath.Join(s.dir, "backup") }
@@ -158,6 +171,7 @@ func (s *serverSite) start(id string) {
 		s.t.Fatal(err)
 	}
 
+	s.stopped[id] = false
 	if c.Server.ID != "" {
 		s.running[id] = launch.Go(c.Server.role().Run)
 		return
@@ -168,6 +182,7 @@ func (s *serverSite) start(id string) {
 }
 
 func (s *serverSite) stop(id string) {
+	s.stopped[id] = true
 	if err := s.running[id].Stop(); err != nil {
 		s.t.Logf("%s has ended with: %v", id, err)
 	}
@@ -219,11 +234,13 @@ func (s *serverSite) follow(data string, files ...string) {
 func (s *serverSite) perform(step doctor.Action) {
 	switch {
 	case step.If == "" || step.Command == "": // it only informs the operator
+	case step.Do == doctor.Wait:
 	case step.Or && !s.fromBackup:
+	case strings.HasSuffix(step.Command, " --salvage") && s.fromBackup:
+	case strings.HasPrefix(step.Command, "localsnap node restore"):
+		s.restoreNodes(step)
 	case strings.HasSuffix(step.Command, " --salvage"):
-		if !s.fromBackup {
-			s.run(strings.Fields(step.Command + " --force")[1:]...) // answers whether all servers are stopped
-		}
+		s.run(strings.Fields(step.Command + " --force")[1:]...) // answers whether all servers are stopped
 	case strings.HasPrefix(step.Command, "systemctl stop "):
 		s.stop(step.IDs[0])
 	case strings.HasPrefix(step.Command, "systemctl start "):
@@ -234,6 +251,21 @@ func (s *serverSite) perform(step doctor.Action) {
 		command := strings.Replace(step.Command, "/etc/localsnap/server.conf", s.conf(step.IDs[0]), 1)
 		if out, err := exec.CommandContext(s.ctx, "sh", "-c", command).CombinedOutput(); err != nil {
 			s.t.Fatalf("%s: %v: %s", command, err, out)
+		}
+	}
+}
+
+// restoreNodes executes a step with localsnap node restore. A step without a server is for all but the first.
+func (s *serverSite) restoreNodes(step doctor.Action) {
+	ids := step.IDs
+	if len(ids) == 0 {
+		ids = s.ids[1:]
+	}
+
+	args := strings.Fields(strings.Replace(step.Command, "BACKUP", s.backup(), 1) + " --yes")[3:]
+	for _, id := range ids {
+		if out, err := (&siteService{site: s, id: id}).restore(args...); err != nil {
+			s.t.Fatalf("on %s: %s: %v\n%s", id, step.Command, err, out)
 		}
 	}
 }

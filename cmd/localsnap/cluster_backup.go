@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"io"
 	"log/slog"
 	"os"
 	"path/filepath"
@@ -85,7 +86,8 @@ type clusterRestore struct {
 
 func (*clusterRestore) Help() string {
 	return `Use this when a majority of the metadata servers is permanently lost. It creates the first server of the
-restored cluster. Use the more recent of these sources:
+restored cluster. On an installed node, use localsnap node restore instead.
+Use the more recent of these sources:
 
   - A surviving server's directory. The last acknowledged changes may be missing.
   - A backup. Snapshots, clones and volumes created since are lost.
@@ -124,26 +126,38 @@ func (c *clusterRestore) Validate() error {
 
 func (c *clusterRestore) Run(ctx context.Context, a *access) error {
 	info, err := os.Stat(c.From)
+	switch {
+	case err != nil:
+		return err
+	case c.DryRun && info.IsDir():
+		return c.salvage(ctx, a)
+	case c.DryRun:
+		return c.describe(a, c.From, cluster.Salvaged{})
+	}
+
+	finished, err := c.request(a).Finished()
 	if err != nil {
 		return err
 	}
-
-	if !c.DryRun {
-		finished, err := c.request(a).Finished()
-		if err != nil {
-			return err
-		}
-		if !finished.IsZero() {
-			return c.reportComplete(a, finished)
-		}
+	if !finished.IsZero() {
+		return c.reportComplete(a, finished)
 	}
 
+	if err := c.create(ctx, a); err != nil {
+		return err
+	}
+	return c.report(a, false, fmt.Sprintf("created %s: start server %s with it", c.Data, c.ID))
+}
+
+// create creates the new server's directory.
+func (c *clusterRestore) create(ctx context.Context, a *access) error {
+	info, err := os.Stat(c.From)
 	switch {
-	case !info.IsDir() && c.DryRun:
-		return c.describe(a, c.From, cluster.Salvaged{})
+	case err != nil:
+		return err
 	case !info.IsDir():
-		return c.restore(a, c.From)
-	case c.Salvage || c.DryRun:
+		return c.request(a).Run(c.From)
+	case c.Salvage:
 		return c.salvage(ctx, a)
 	}
 
@@ -156,9 +170,9 @@ func (c *clusterRestore) Run(ctx context.Context, a *access) error {
 	}
 	defer survivor.Release()
 
-	err = c.restore(a, c.From)
+	err = c.request(a).Run(c.From)
 	if damage, damaged := errors.AsType[*cluster.DamageError](err); damaged {
-		return fmt.Errorf("cannot restore from %s: %w; use an intact server or, if there is none, compare all directories and the latest backup with --dry-run, and then use --salvage", c.From, damage.Err)
+		return fmt.Errorf("cannot restore from %s: %w; use an intact server or, if there is none, compare all directories and the latest backup with localsnap cluster restore SOURCE --dry-run, and then use --salvage", c.From, damage.Err)
 	}
 	if bug, isBug := errors.AsType[*cluster.BugError](err); isBug {
 		return fmt.Errorf("cannot restore all of %s: log entry %d (%s) fails, probably because of a bug of localsnap: %s; "+
@@ -173,14 +187,6 @@ func (c *clusterRestore) member(a *access) cluster.Config {
 
 func (c *clusterRestore) request(a *access) cluster.Restore {
 	return cluster.Restore{Member: c.member(a), Source: c.From, Chunkservers: c.Chunkservers, BeforeEntry: c.BeforeEntry}
-}
-
-// restore creates the new server from a backup or an intact directory.
-func (c *clusterRestore) restore(a *access, from string) error {
-	if err := c.request(a).Run(from); err != nil {
-		return err
-	}
-	return c.report(a, false, fmt.Sprintf("created %s: start server %s with it", c.Data, c.ID))
 }
 
 // reportComplete prints the result of a restore that had already finished.
@@ -216,10 +222,7 @@ func (c *clusterRestore) report(a *access, repeated bool, outcome string) error 
 		fsm.LastChange
 	}{c.ID, c.Data, repeated, source.LastChange}
 
-	if source.PredatesLiveness() {
-		fmt.Fprintln(a.err, "warning: this metadata is from before version 0.13.0 (format 16), and the drives cannot tell what earlier versions have purged or rolled back. "+
-			"A snapshot or volume that such a version has deleted since is listed without its data: delete it again, and do not use it")
-	}
+	warnOfOldSource(a.err, source)
 
 	outcome += "."
 	if recorded := source.LastChange.Entry != 0; recorded { // a restore by version 0.13.0 has not recorded it
@@ -236,4 +239,12 @@ tokens, shares, protection and disabled users, including users with certificates
   localsnap cluster accept-access --socket %s
 `, argument(filepath.Join(c.Data, role.AdminSocket)))
 	return err
+}
+
+// warnOfOldSource warns of metadata whose outdated objects the restored cluster cannot find.
+func warnOfOldSource(w io.Writer, source cluster.RestoredState) {
+	if source.PredatesLiveness() {
+		fmt.Fprintln(w, "warning: this metadata is from before version 0.13.0 (format 16), and the drives cannot tell what earlier versions have purged or rolled back. "+
+			"A snapshot or volume that such a version has deleted since is listed without its data: delete it again, and do not use it")
+	}
 }

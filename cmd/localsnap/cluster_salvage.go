@@ -43,7 +43,7 @@ func (c *clusterRestore) salvage(ctx context.Context, a *access) error {
 		return err
 	}
 	fmt.Fprintf(a.err, "%s has %v.\n", plain(c.From), end)
-	return c.restore(a, backup)
+	return c.request(a).Run(backup)
 }
 
 // describe prints how recent a backup is.

@@ -30,6 +30,7 @@ type nodeCmd struct {
 	List        nodeList        `cmd:"" help:"List the nodes with their state, and unused join tokens." example:""`
 	Maintenance nodeMaintenance `cmd:"" help:"Prepare a node for a shutdown, and postpone the rebuild of its replicas."`
 	Retire      nodeRetire      `cmd:"" help:"Remove a node with its drives, server and certificate."`
+	Restore     nodeRestore     `cmd:"" help:"Bring the cluster back on this machine after most metadata servers are lost."`
 	Revoke      nodeRevoke      `cmd:"" help:"Revoke a machine's certificate and join tokens." example:"m3"`
 }
 

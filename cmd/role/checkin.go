@@ -98,6 +98,11 @@ func LearnedServers(dir string) []address.Server {
 	return parseServers(strings.Fields(string(text)))
 }
 
+// TeachServers replaces the record of the metadata servers in a node's directory. The node reads it when it starts.
+func TeachServers(dir string, addresses []string) error {
+	return durable.WriteFile(filepath.Join(dir, serversFile), []byte(strings.Join(addresses, "\n")+"\n"))
+}
+
 // parseServers returns the valid ones among addresses.
 func parseServers(addresses []string) (servers []address.Server) {
 	for _, text := range addresses {
@@ -113,7 +118,7 @@ func (n *Node) saveServers(addresses []string) {
 	if !n.learn(addresses) {
 		return
 	}
-	if err := durable.WriteFile(filepath.Join(n.Dir, serversFile), []byte(strings.Join(addresses, "\n")+"\n")); err != nil {
+	if err := TeachServers(n.Dir, addresses); err != nil {
 		n.log.Warn("cannot save the addresses of the metadata servers", "err", err)
 	}
 }

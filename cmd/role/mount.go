@@ -49,13 +49,13 @@ func (g *serverGuard) around(run func(context.Context, attempt) error) func(cont
 // files earlier and the operator has not asked for a reload. Otherwise it records the mount point.
 func (g *serverGuard) check(reloaded bool) error {
 	dir, record := g.node.Server.Dir, filepath.Join(g.node.Dir, serverMountFile)
-	recorded, err := os.ReadFile(record)
-	if err != nil && !errors.Is(err, fs.ErrNotExist) {
+	recorded, err := g.node.serverMountPoint()
+	if err != nil {
 		return err
 	}
 	empty := isEmpty(dir)
 	if empty {
-		if err := checkMounted(dir, string(recorded), "To use the directory without a drive, delete "+record); err != nil {
+		if err := g.node.CheckServerMounted(); err != nil {
 			return err
 		}
 		if g.hadFiles.Load() && !reloaded {
@@ -64,13 +64,31 @@ func (g *serverGuard) check(reloaded bool) error {
 	}
 	g.hadFiles.Store(!empty)
 	at, err := g.node.locate(dir)
-	if err == nil && at.MountPoint != string(recorded) {
+	if err == nil && at.MountPoint != recorded {
 		err = durable.WriteFile(record, []byte(at.MountPoint))
 	}
 	if err != nil { // a full system disk must not stop the server
 		g.node.log.Warn("cannot record the mount point of the server's directory", "err", err)
 	}
 	return nil
+}
+
+// serverMountPoint returns the recorded mount point of the server's directory, or "".
+func (n *Node) serverMountPoint() (string, error) {
+	recorded, err := os.ReadFile(filepath.Join(n.Dir, serverMountFile))
+	if errors.Is(err, fs.ErrNotExist) {
+		return "", nil
+	}
+	return string(recorded), err
+}
+
+// CheckServerMounted returns an error if the server's directory was on a drive that is not mounted now.
+func (n *Node) CheckServerMounted() error {
+	mountPoint, err := n.serverMountPoint()
+	if err != nil {
+		return err
+	}
+	return checkMounted(n.Server.Dir, mountPoint, "To use the directory without a drive, delete "+filepath.Join(n.Dir, serverMountFile))
 }
 
 // checkMounted returns a missingError if dir had a mount point, and nothing is mounted there now.

@@ -1,5 +1,5 @@
-// Package setup makes this machine a node, and adds its drives. It checks the machine before it changes
-// anything, and each change can be repeated after an interruption.
+// Package setup makes this machine a node, adds its drives, and restores its metadata server. It checks the machine
+// before it changes anything, and each change can be repeated after an interruption.
 package setup
 
 import (
