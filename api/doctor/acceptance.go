@@ -28,7 +28,7 @@ func checkAcceptance(e *examination) {
 		if suspends {
 			f.Why += fmt.Sprintf(" The restore has also suspended %s.", suspended)
 		}
-		e.add(f)
+		e.add(f).during(atAcceptance)
 		return
 	}
 
@@ -38,12 +38,12 @@ func checkAcceptance(e *examination) {
 			What:    "the restore of the metadata has suspended " + suspended,
 			Why:     "Some may have been revoked after the backup. The programs and disks that use the tokens wait, and the guests cannot create clones.",
 			Actions: acceptRestore,
-		})
+		}).during(atAcceptance)
 	}
 }
 
 var acceptRestore = steps(
-	hand(`check that no backup and no server's directory has newer metadata; see "After the restore" in `+lostServersPage),
+	hand(`check that no backup and no server's directory has newer metadata; see "Restore another source" in `+lostServersPage),
 	hand("with an administrator's certificate or a server's admin socket, repeat each token revoke, user disable and snapshot unshare that is newer than the backup; include the users with certificates"),
-	run("then review and accept the restore, with its remaining tokens and shares", "localsnap cluster accept-access"),
+	run("then review and accept the restore, with its remaining tokens and shares; this is final", "localsnap cluster accept-access"),
 )

@@ -39,6 +39,7 @@ const (
 	Replaced Case = "replaced" // the role's disk is no longer trusted
 	Alone    Case = "alone"    // the cluster has no other intact metadata server
 	Unfixed  Case = "unfixed"  // no version fixes the bug that has stopped the servers
+	Gone     Case = "gone"     // the machines of the unreachable servers are off, and will not return
 
 	Written   Case = "written"   // clients have written since an earlier restore of the metadata
 	Unwritten Case = "unwritten" // they have not
@@ -50,6 +51,8 @@ func (c Case) text() string {
 		return "if it is permanently lost"
 	case Unfixed:
 		return "if you cannot wait for such a version"
+	case Gone:
+		return "only if those machines are off and will not return"
 	case Written:
 		return "to keep the writes since the earlier restore"
 	case Unwritten:

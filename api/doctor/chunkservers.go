@@ -20,11 +20,9 @@ func checkChunkservers(e *examination) {
 		checkRejected(e, s)
 	}
 	for _, c := range e.away(func(c client.Chunkserver) bool { return c.Awaited }) {
-		remove := call(Remove, c).in(Lost)
-		remove.GivesUp = true
 		e.add(Finding{
 			Key: keyOf("awaited", c), Severity: Problem, Title: "I/O is waiting for " + e.label(c), What: e.name(c) + " is down, and I/O is waiting for it",
-			Why: "The cluster was restored and this drive may hold the latest replicas, so removing it can lose acknowledged writes.", Actions: append(e.start(c), remove),
+			Why: "The cluster was restored and this drive may hold the latest replicas, so removing it can lose acknowledged writes.", Actions: append(e.start(c), declareLost(c)),
 		}).absorbedBy(e.expiry(c.Address))
 	}
 	e.judgeConnected("drain", func(k string, c client.Chunkserver) { checkDrain(e, k, c) })

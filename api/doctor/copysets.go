@@ -129,7 +129,7 @@ func reportSeeking(e *examination, seeking group, sparse bool) {
 		return
 	}
 	unlisted := client.Chunkserver{ID: 0} // stands for those that are not in the metadata
-	do := steps(hand("start the drives that joined after the backup"), e.anywhere("server").search("see what is missing", "copysets.*wait"), giveUp(Remove, unlisted))
+	do := steps(hand("start the drives that joined after the backup"), e.anywhere("server").search("see what is missing", "copysets.*wait"), declareLost(unlisted))
 	if sparse { // they wait even then if no complete replica is left
 		do = append(do, giveUp(Recreate, unlisted))
 	}

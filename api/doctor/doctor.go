@@ -8,6 +8,7 @@
 package doctor
 
 import (
+	"cmp"
 	"slices"
 	"strings"
 )
@@ -79,6 +80,7 @@ var checks = []check{
 	{"volume-moves", checkVolumeMoves},
 	{"copies", checkCopies},
 	{"disks", checkDisks},
+	{"removed-address", checkRemovedAddress},
 	{"pairs", checkPairs},
 	{"local-roles", checkRoles},
 	{"local-ca", checkCA},
@@ -149,18 +151,19 @@ func Assess(evidence *Evidence) Verdict {
 	return v
 }
 
-// Findings returns the findings to show, most severe first.
+// Findings returns the findings to show, most severe first. After a restore, their steps are in the order in which they work.
 func (v Verdict) Findings() []Finding {
+	order := []Severity{Problem, Warning, Note}
+	subjects := slices.SortedStableFunc(slices.Values(v.Subjects), func(a, b Subject) int {
+		return cmp.Or(slices.Index(order, a.Severity)-slices.Index(order, b.Severity), cmp.Compare(a.stage, b.stage))
+	})
+
 	found := []Finding{}
-	for _, s := range v.Subjects {
+	for _, s := range subjects {
 		if s.Status == Reported || s.Status == Logged || s.Status == Quiet {
 			found = append(found, s.Finding)
 		}
 	}
-	order := []Severity{Problem, Warning, Note}
-	slices.SortStableFunc(found, func(a, b Finding) int {
-		return slices.Index(order, a.Severity) - slices.Index(order, b.Severity)
-	})
 	return found
 }
 

@@ -78,6 +78,8 @@ type Subject struct {
 
 	Reason    string // why a Quiet finding sends no message, or the key of the finding that absorbs this one
 	Immediate bool   // one look suffices to record it, because it cannot be a brief outage
+
+	stage stage
 }
 
 // Status says whether a subject has a finding, and how the operator learns of it.

@@ -32,10 +32,13 @@ type install struct {
 	device  string   // of a drive, if known
 
 	mayBeSeparate bool // it runs by hand, and perhaps not in a node
+	mustRejoin    bool // a restore has dropped its node's server, which must not start on its old files
 }
 
 func installOf(n client.Node) install {
-	return install{manager: n.Manager, name: n.Name, host: machine(n.Address), role: "node"}
+	at := install{manager: n.Manager, name: n.Name, host: machine(n.Address), role: "node"}
+	at.mustRejoin = n.DroppedServer != "" && n.Reports && n.Manager == systemd
+	return at
 }
 
 // at returns the install of a chunkserver.
@@ -197,6 +200,9 @@ func (i install) start() []Action {
 		return steps(i.kubectl(Start, "find why its pod does not run", "describe pod"))
 	case byHand:
 		return steps(i.step(Start, "start "+i.process(), ""))
+	}
+	if i.mustRejoin {
+		return steps(i.step(Start, "", nodeRejoin))
 	}
 	start := i.step(Start, "", "systemctl start "+i.unit())
 	i.role, i.ids = start.Role, nil

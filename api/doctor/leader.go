@@ -27,9 +27,6 @@ const (
 	withoutQuorum = "no volume can be created, opened or deleted, and writes to open volumes wait if those machines have drives"
 )
 
-// restoreLast is the last step for a lost quorum. Two clusters would diverge if the lost servers came back.
-var restoreLast = hand("only if those machines are off and will not return: follow docs/protect/lost-metadata-servers.md")
-
 // checkLeader explains why the leader could not be queried.
 func checkLeader(e *examination) {
 	if e.Refusal == nil {
@@ -141,7 +138,7 @@ func (e *examination) lostLeader(q client.QuorumReply) Finding {
 		What: fmt.Sprintf("%s: server %s has not reached %s", noLeader, q.Server, english.WordSeries(silent, "and")),
 		Why: fmt.Sprintf("Either those servers are down, or %s is cut off itself and they continue without it. If they are down, %s.%s",
 			q.Server, withoutQuorum, strings.Join(exits, "")),
-		Actions: append(start, own.hand("if they are running, check this machine's cable and firewall"), restoreLast),
+		Actions: slices.Concat(start, steps(own.hand("if they are running, check this machine's cable and firewall")), restoreLostQuorum(q)),
 	}
 }
 
@@ -256,6 +253,9 @@ func checkUnanswered(e *examination) {
 		f.Actions = steps(hand("start the unreachable servers"), hand("if they are running, check this machine's cable and firewall"))
 		if len(e.Roles) == 0 && !e.OnNode {
 			f.Actions = append(f.Actions, run("if a server does not start, find the cause on its machine", "localsnap doctor"))
+		}
+		if e.OnNode {
+			f.Actions = append(f.Actions, run("only if the files of all servers are permanently lost, restore a backup of the metadata", "localsnap node restore BACKUP"))
 		}
 	}
 	e.add(f)

@@ -182,6 +182,8 @@ var faultsOfNodes = map[string]func(*Evidence){
 	},
 	"suspended tokens":      func(e *Evidence) { e.Watch.SuspendedTokens = 2 },
 	"an unaccepted restore": func(e *Evidence) { e.Watch.Unaccepted = &client.UnacceptedRestore{Time: 1} },
+	"a removed address":     func(e *Evidence) { e.Nodes.RemovedAddress = &client.RemovedAddress{Address: "10.0.0.50"} },
+	"a dropped server":      func(e *Evidence) { e.Nodes.Nodes[0].Server, e.Nodes.Nodes[0].DroppedServer = "", "s9" },
 	"an expired token": func(e *Evidence) {
 		e.Watch.Tokens = []client.Token{{Hash: "3f9a", User: "k8s", Time: 1, Expires: 1e12}}
 	},

@@ -51,15 +51,22 @@ func checkNode(e *examination, n client.Node) {
 		}).waitFor(stallLimit, name+" has joined, and is starting", "It takes over from the machine of that name.")
 	default:
 		severity := Problem
-		if n.Server == "" && len(n.Drives) == 0 { // it only uses volumes
+		if !hasServer(n) && len(n.Drives) == 0 { // it only uses volumes
 			severity = Warning
 		}
-		e.add(Finding{
+		down := e.add(Finding{
 			Key: k, Severity: severity, Title: k + " is down", What: name + " is down" + rolesOf(n),
 			Why: e.impact(n), Actions: append(e.startNode(n), e.replaceNode(n)...),
 		}).absorbedBy(e.expiredOn(n))
+		if n.DroppedServer != "" && !e.locatesReplicas() {
+			down.during(afterResumption)
+			e.explainLostDrives(k, n)
+		}
 	}
 }
+
+// hasServer reports whether a node has a metadata server, or had one until a restore.
+func hasServer(n client.Node) bool { return n.Server != "" || n.DroppedServer != "" }
 
 // joining reports whether a new machine has taken the name of a node, and has not reported yet.
 func joining(n client.Node) bool { return !n.Reports && n.Manager != "" }
@@ -121,7 +128,7 @@ func rolesOf(n client.Node) string {
 	if len(drives) > 0 {
 		roles = append(roles, english.PluralWord(len(drives), "drive", "")+" "+firstFew(drives))
 	}
-	if n.Server != "" {
+	if hasServer(n) {
 		roles = append(roles, "a metadata server")
 	}
 	if len(roles) == 0 {
@@ -133,7 +140,7 @@ func rolesOf(n client.Node) string {
 // impact describes the effect of a node's absence.
 func (e *examination) impact(n client.Node) string {
 	effect := e.risk(e.chunkserversOf(n.Drives...)...)
-	if n.Server != "" && e.Servers.MayFail == 0 {
+	if hasServer(n) && e.Servers.MayFail == 0 {
 		effect += " " + MayFail(0)
 	}
 	return effect
@@ -164,9 +171,11 @@ func (e *examination) replaceNode(n client.Node) []Action {
 		return e.replaceRoles(n)
 	case n.Manager == kubernetes:
 		return steps(hand(nodesInKubernetes).in(Lost))
+	case e.locatesReplicas():
+		return steps(wait("first resolve the findings about the drives, because no machine can be replaced before that", "").in(Lost))
 	}
 	var roles []string
-	if n.Server != "" {
+	if hasServer(n) {
 		roles = append(roles, "server")
 	}
 	if len(n.Drives) > 0 {

@@ -111,7 +111,8 @@ func TestAdviceSuitsTheInstall(t *testing.T) {
 		{systemd, plants{func(e *Evidence) { e.Fleet.Chunkservers[2].Version = "0.9" }},
 			"warning: versions older than 1.0 are still running: drive m3:2 (0.9) -> install the new package on every node; localsnap cluster restart"},
 		{systemd, plants{leaderless}, "problem: server 10.0.0.3:5555 is unreachable: refused -> on 10.0.0.3: systemctl start localsnap-node; on 10.0.0.3: find why it stopped: journalctl -u localsnap-node; or correct --servers\n" +
-			"problem: no metadata server responds -> start the unreachable servers; if they are running, check this machine's cable and firewall"},
+			"problem: no metadata server responds -> start the unreachable servers; if they are running, check this machine's cable and firewall; " +
+			"only if the files of all servers are permanently lost, restore a backup of the metadata: localsnap node restore BACKUP"},
 		{systemd, plants{func(e *Evidence) { *e = Evidence{Refusal: errors.New("no answer"), SilentLeader: "10.0.0.3:5555"} }},
 			"problem: the leader does not respond at 10.0.0.3:5555, although a server follows it -> " +
 				"on the leader's machine: localsnap doctor; if its address has changed: follow docs/operate/scaling.md"},

@@ -33,7 +33,7 @@ func checkPairs(e *examination) {
 			old = append(old, name)
 		}
 	}
-	end := steps(listReservations, run("delete the reservation of the machine that should not have the volume", "localsnap reservation delete disk:UUID"))
+	end := steps(run("", "localsnap reservation list"), run("delete the reservation of the machine that should not have the volume", "localsnap reservation delete disk:UUID"))
 	if len(busy) > 0 {
 		const title = "two machines are using the same volume"
 		e.add(Finding{

@@ -23,7 +23,7 @@ func checkRestored(e *examination) {
 		})
 	}
 	if effects.VolumeCount > 0 {
-		e.add(mismatchedVolumes(effects))
+		e.add(mismatchedVolumes(effects)).during(afterAcceptance)
 	}
 	if effects.SnapshotCount > 0 {
 		e.add(snapshotsInError(effects))

@@ -48,8 +48,16 @@ func (e *examination) stoppedByBug(d *client.ServerDamage, at install) Finding {
 
 	f.Why += " All voters have stopped at this entry, so none has acknowledged it or a later one." +
 		" A restore omits those entries. Like any restore, it disconnects all writers, and waits for your acceptance."
+	stopOthers := hand("stop all other metadata servers")
+	if at.manager == systemd {
+		restore := at.run("", fmt.Sprintf("localsnap node restore --before-entry %d", d.Entry))
+		rejoin := run("on each other machine with a metadata server", nodeRejoin)
+		f.Actions = append(steps(installFix), allIn(Unfixed, steps(stopOthers, restore, rejoin, nextSteps))...)
+		return f
+	}
+
 	command := fmt.Sprintf("%s --before-entry %d", restoreCommand(s, d.Dir, e.asideDir(d.Dir)), d.Entry)
-	restore := steps(hand("stop all other metadata servers"), at.pause(), e.setAside(at, d.Dir), at.run("", command))
+	restore := steps(stopOthers, at.pause(), e.setAside(at, d.Dir), at.run("", command))
 	rejoin := hand("start the other servers, and check again on their machines, for the steps that let them join")
 	f.Actions = append(steps(installFix), allIn(Unfixed, slices.Concat(restore, at.startRestored(d.Dir), steps(afterRestore, rejoin)))...)
 	return f

@@ -101,6 +101,9 @@ func (e *examination) damagedServer(d *client.ServerDamage, at install) Finding 
 	}
 
 	replacement := slices.Concat(steps(at.pause()), removal, steps(e.setAside(at, d.Dir)), at.rejoin(others))
+	if at.manager == systemd && removal == nil && e.Servers.Restored {
+		replacement = steps(at.run("", nodeRejoin))
+	}
 	if at.manager == kubernetes { // a pod cannot be stopped, but its server does not start on an emptied directory
 		replacement = append(removal, at.hand("move the subdirectory server out of the data directory"), at.restart())
 	}
@@ -138,7 +141,7 @@ func (e *examination) damagedQuorum(q client.QuorumReply) (f Finding, found bool
 		return f, true
 	}
 	if len(start) > 0 {
-		f.Actions = slices.Concat(start, awaitStalls(f.Actions, damaged...), steps(wait("keep the damaged directory, and check again when the other servers run", "localsnap doctor"), restoreLast))
+		f.Actions = slices.Concat(start, awaitStalls(f.Actions, damaged...), steps(wait("keep the damaged directory, and check again when the other servers run", "localsnap doctor")), restoreLostQuorum(q, damaged...))
 		return f, true
 	}
 	f.Why += fmt.Sprintf(" A restore continues from the metadata of server %s.", q.Server)
@@ -154,6 +157,9 @@ func (e *examination) damagedQuorum(q client.QuorumReply) (f Finding, found bool
 // servers stop first, because they could recover and form a second cluster.
 func (e *examination) restoreFromSurvivor(q client.QuorumReply, damaged []*client.ServerDamage) []Action {
 	survivor := serverInstall(q, q.Server, q.Address)
+	if survivor.manager == systemd {
+		return restoreNode(q, damaged)
+	}
 	onlySurvivor := q.Reached == 1
 	if survivor.manager == kubernetes || !onlySurvivor {
 		return steps(hand("follow " + lostServersPage))
@@ -261,8 +267,13 @@ func (e *examination) restoreFromNewest(at install, s client.Server, dir string)
 		hand(`if another server's directory has the highest log entry, continue on its machine; see "All servers are damaged" in `+lostServersPage),
 	)
 
-	salvage := at.run("if this directory has the highest log entry", restoreCommand(s, dir, e.asideDir(dir))+" --salvage")
-	fromBackup := at.run("if the backup has a higher one, or no directory has intact metadata", restoreCommand(s, dir, "BACKUP"))
+	const ifDirectory, ifBackup = "if this directory has the highest log entry", "if the backup has a higher one, or no directory has intact metadata"
+	if at.manager == systemd {
+		return append(compare, at.run(ifDirectory, "localsnap node restore --salvage"), at.run(ifBackup, "localsnap node restore BACKUP").or(), nextSteps)
+	}
+
+	salvage := at.run(ifDirectory, restoreCommand(s, dir, e.asideDir(dir))+" --salvage")
+	fromBackup := at.run(ifBackup, restoreCommand(s, dir, "BACKUP"))
 	restore := steps(e.setAside(at, dir), salvage, fromBackup.or())
 	return slices.Concat(compare, restore, at.startRestored(dir), steps(afterRestore))
 }

@@ -14,6 +14,9 @@ import (
 const (
 	maxBehind  = 5000        // Raft log entries
 	maxCatchUp = time.Minute // after which a server that lags is a message
+
+	// joinTime is the time in which a server with an empty directory finds the leader, and joins.
+	joinTime = 20 * time.Second
 )
 
 func checkServers(e *examination) {
@@ -47,6 +50,7 @@ func checkServers(e *examination) {
 		e.add(f).quiet(excuse(n)).absorbedBy(cmp.Or(e.expiry(s.Address), cause))
 	}
 	checkFormerMembers(e)
+	checkDroppedServers(e)
 }
 
 // displacedServer returns the finding for a server at whose address another cluster responds.

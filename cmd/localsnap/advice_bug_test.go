@@ -68,8 +68,10 @@ func restoreBeforeBug(t *testing.T, command string) {
 	}
 	s.run("cluster", "accept-access", "--yes")
 	for _, id := range s.ids[1:] {
-		s.start(id)
-		s.follow("--data="+filepath.Join(s.dir, id), "server "+id, "has stopped at log entry")
+		if s.stopped[id] { // the steps have already let a node join
+			s.start(id)
+			s.follow("--data="+filepath.Join(s.dir, id), "server "+id, "has stopped at log entry")
+		}
 	}
 
 	s.awaitVoters()

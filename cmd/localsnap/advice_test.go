@@ -63,7 +63,7 @@ func TestDoctorAdviceWorks(t *testing.T) {
 	disk := strings.TrimSpace(o.run("reservation", "create", "/v"))
 	for _, command := range []string{
 		"localsnap cert node --help", "localsnap chunkserver serve --help", "localsnap node serve --help", "localsnap gateway --help",
-		"localsnap chunkserver list", "localsnap reservation list", "localsnap schedule list --late",
+		"localsnap chunkserver list", "localsnap reservation list", "localsnap reservation list --user root", "localsnap schedule list --late",
 		"localsnap snapshot list --all", "localsnap volume list /RecycleBin", "localsnap top", "localsnap status", "localsnap user list",
 		"localsnap pool list", "localsnap pool set --help", "localsnap chunkserver limit --help", "localsnap cluster restore --help",
 		"localsnap notify show", "localsnap notify remove --heartbeat", "localsnap backup restore --help", "localsnap backup create --help",
@@ -166,6 +166,13 @@ func TestDoctorAdviceWorks(t *testing.T) {
 
 	o.cover("localsnap cluster restore %s --id %s --server %s --data %s") // TestAdviceReplacesDamagedServer runs it
 
+	for _, command := range []string{ // that test and TestAdviceAfterABug run these too
+		"localsnap node restore", "localsnap node restore --rejoin", "localsnap node restore --salvage", "localsnap node restore BACKUP",
+		"localsnap node restore --before-entry %d",
+	} {
+		o.cover(command)
+	}
+
 	// A metadata server is lost.
 	stop["s3"]()
 	o.followAdvised("localsnap cluster remove-dead %s", "s3")
@@ -193,21 +200,13 @@ func TestDoctorAdviceWorks(t *testing.T) {
 	o.follow("localsnap pool set %s --confirm", "default")
 	o.follow("localsnap pool set %s --class %s --confirm", "default", "default")
 	o.follow("localsnap copyset discard --confirm")
-	const takeOver = "localsnap reservation take-over disk:UUID"
-	o.awaitAdvice(takeOver)
-	args := o.cover(takeOver)
-	args[len(args)-1] = disk
-	o.run(args...)
-	if o.advises(takeOver) {
-		t.Errorf("doctor still advises %q after it was run", takeOver)
-	}
-	args = o.cover("localsnap reservation delete disk:UUID")
-	args[len(args)-1] = disk
-	o.run(args...)
+	o.followAdvised("localsnap reservation take-over %s --user root", disk)
+	o.follow("localsnap reservation delete %s --user root", disk)
+	o.run(append(o.cover("localsnap reservation delete disk:UUID")[:2], "--help")...)
 
 	// A dev cluster is started.
 	port = freePorts(t)
-	args = append(o.cover("localsnap dev --data %s", filepath.Join(dir, "dev")), fmt.Sprint("--api-port=", port), fmt.Sprint("--nbd-port=", port+40))
+	args := append(o.cover("localsnap dev --data %s", filepath.Join(dir, "dev")), fmt.Sprint("--api-port=", port), fmt.Sprint("--nbd-port=", port+40))
 	launch.Run(t, func(ctx context.Context) error { return run(ctx, args, io.Discard, io.Discard) })
 	o.flags = []string{"--servers=" + address.Loopback(port).String()}
 	o.run("copyset", "list", "--wait")
@@ -215,6 +214,9 @@ func TestDoctorAdviceWorks(t *testing.T) {
 	o.follow("localsnap pool set %s --replicas 3", "default")
 	o.follow("localsnap cluster address show")
 	o.run(append(o.cover("localsnap cluster address set"), "--help")...) // TestAddress in package integration runs it
+	o.follow("localsnap cluster address remove")
+	o.cover("localsnap cluster address set %s") // TestDoctorLeadsFromLostQuorum in package integration runs these two
+	o.cover("localsnap cluster address allow %s --as %s")
 
 	// The advice for a token comes last, because the cluster then needs authentication.
 	o.flags = []string{"--socket=" + filepath.Join(dir, "dev", "server1", "admin.sock")}

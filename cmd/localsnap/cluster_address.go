@@ -10,6 +10,7 @@ import (
 	"strings"
 
 	"github.com/localsnap/localsnap/api/client"
+	"github.com/localsnap/localsnap/api/doctor"
 	"github.com/localsnap/localsnap/internal/vip"
 )
 
@@ -151,7 +152,7 @@ func (c *addressSet) Run(ctx context.Context, a *access) error {
 	address, err := a.awaitAddress(ctx, nodes.Cluster)
 	switch {
 	case errors.As(err, new(unservedError)):
-		return c.undo(ctx, a, previous, err)
+		return c.undo(ctx, a, nodes, err)
 	case err != nil:
 		return fmt.Errorf("the address is set, but not verified: %w; check it with localsnap cluster address show", err)
 	}
@@ -163,17 +164,32 @@ func (c *addressSet) Run(ctx context.Context, a *access) error {
 			}
 		}
 	}
+	noteRemovedClients(a.err, nodes.RemovedAddress)
 	return a.say(address, "the cluster's address is %s\nAPI and web UI: https://%s", addressText(address), netip.AddrPortFrom(c.Address.Addr, vip.Port))
 }
 
+// noteRemovedClients repeats doctor's commands for the clients that a restore has removed, because doctor no longer
+// prints them once the cluster has an address. removed may be nil.
+func noteRemovedClients(w io.Writer, removed *client.RemovedAddress) {
+	if removed == nil || len(removed.Clients) == 0 {
+		return
+	}
+
+	fmt.Fprintln(w, "note: the restore has also removed these clients; allow each again, unless you have denied it since:")
+	for _, c := range removed.Clients {
+		fmt.Fprintln(w, " ", plain(doctor.AllowCommand(c)))
+	}
+}
+
 // undo restores the previous setting, because several holders would do more harm than none. It returns failure with the outcome.
-func (c *addressSet) undo(ctx context.Context, a *access, previous *client.ClusterAddress, failure error) error {
+func (c *addressSet) undo(ctx context.Context, a *access, before client.NodesReply, failure error) error {
 	var err error
+	previous := before.Address
 	outcome := "the previous setting was restored"
 	switch {
 	case previous == nil:
 		outcome = "the address was removed again"
-		err = tell(ctx, a, a.api.RemoveAddress, client.RemoveAddressRequest{})
+		err = tell(ctx, a, a.api.RemoveAddress, client.RemoveAddressRequest{Undo: before.RemovedAddress != nil})
 	case previous.Address == c.Address.String() && slices.Equal(previous.Hosts, c.hosts(previous)):
 		return failure
 	default:
@@ -189,16 +205,20 @@ func (c *addressSet) undo(ctx context.Context, a *access, previous *client.Clust
 type addressRemove struct{}
 
 func (*addressRemove) Run(ctx context.Context, a *access) error {
-	address, err := a.clusterAddress(ctx)
+	nodes, err := get(ctx, a, a.api.ListNodes, client.ListNodesRequest{})
 	if err != nil {
 		return err
 	}
-	if address == nil {
+	address := nodes.Address
+	if address == nil && nodes.RemovedAddress == nil {
 		return a.say(struct{}{}, "the cluster has no address")
 	}
 
 	if err := tell(ctx, a, a.api.RemoveAddress, client.RemoveAddressRequest{}); err != nil {
 		return err
+	}
+	if address == nil {
+		return a.say(struct{}{}, "the cluster has no address, and has forgotten %s, which a restore had removed", nodes.RemovedAddress.Address)
 	}
 	return a.say(address, "removed the address %s; its holder releases it after at most 15 s for running requests\n"+
 		"tokens and certificates still work at the servers' own addresses", address.Address)

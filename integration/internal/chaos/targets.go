@@ -53,7 +53,7 @@ func targets(releases []string) []target {
 		fixed("extremes", 7, goTest("cmd/localsnap", "TestExtremeValues", "-extremes-full")),
 		fixed("advice", 9, goTest("integration", "TestAdviceForNodes TestAdviceForStoppedRestart", "-machines -parallel 3")),
 		fixed("machines", 13, goTest("integration", "TestOperations TestHangingDrive TestDisaster TestSeparateRoles TestRecoveryBlocks", "-machines")),
-		fixed("address", 15, goTest("integration", "TestAddress TestAddressFailover TestAddressOutages TestRevocations", "-machines")),
+		fixed("address", 19, goTest("integration", "TestAddress TestAddressFailover TestAddressOutages TestRevocations TestDoctorLeadsFromLostQuorum", "-machines")),
 		fixed("bad-week", 12, goTest("integration", "TestBadWeek", "-machines")),
 	}
 	for _, release := range releases {
