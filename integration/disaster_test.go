@@ -1,6 +1,8 @@
 package integration
 
 import (
+	"context"
+	"regexp"
 	"testing"
 	"time"
 
@@ -65,10 +67,10 @@ func TestDisaster(t *testing.T) {
 	m.on(ctx, yours, commander+"localsnap node token early --address 10.0.0.10 | ssh root@10.0.0.2 'cat >/mnt/backup/token'")
 	m.loseServers("10.0.0.2", "10.0.0.3")
 	m.on(ctx, "10.0.0.2", "systemctl start localsnap-node") // waits for a cluster to join
-	m.check(ctx, "protect/lost-metadata-servers.md", "One server is left")
-	m.do(ctx, "protect/lost-metadata-servers.md", "Add the other servers")
+	m.restore(ctx, "One server is left", 0)
+	m.restore(ctx, "One server is left", 1)
 	m.on(ctx, yours, commander+"! localsnap cluster accept-access </dev/null 2>suspended && grep ' bob ' suspended && grep 'last change' suspended")
-	m.do(ctx, "protect/lost-metadata-servers.md", "Accept the restore")
+	m.restore(ctx, "One server is left", 2)
 	compare()
 	m.on(ctx, yours, "XDG_CONFIG_HOME=$PWD/bob localsnap volume show /bobs")
 	fill()
@@ -78,12 +80,16 @@ func TestDisaster(t *testing.T) {
 	m.loseServers("10.0.0.1", "10.0.0.2", "10.0.0.3")
 	m.on(ctx, "10.0.0.2", "systemctl start localsnap-node")
 	m.on(ctx, "10.0.0.1", "cp /mnt/backup/localsnap metadata.db") // stands for the download
-	m.check(ctx, "protect/lost-metadata-servers.md", "Only a backup is left")
-	m.do(ctx, "protect/lost-metadata-servers.md", "Add the other servers")
-	m.do(ctx, "protect/lost-metadata-servers.md", "Restore another source")
-	m.on(ctx, "10.0.0.2", "systemctl start localsnap-node")
-	m.on(ctx, "10.0.0.3", "systemctl start localsnap-node")
-	m.do(ctx, "protect/lost-metadata-servers.md", "Accept the restore")
+	m.restore(ctx, "Only a backup is left", 0)
+	m.restore(ctx, "One server is left", 1)
+	m.await(ctx, yours, commander+"localsnap cluster status | grep 'One more server may fail'")
+	m.on(ctx, "10.0.0.1", "localsnap cluster backup older.db; (localsnap node restore older.db --yes 2>&1 || true) | grep 'on 10.0.0.2: systemctl stop'")
+	m.on(ctx, "10.0.0.2", "systemctl stop localsnap-node")
+	m.restore(ctx, "Restore another source", 0)
+	m.restore(ctx, "Restore another source", 1)
+	m.on(ctx, "10.0.0.2", "localsnap node restore --rejoin")
+	m.restore(ctx, "One server is left", 1)
+	m.restore(ctx, "One server is left", 2)
 	compare()
 	fill()
 	compare()
@@ -102,6 +108,17 @@ func TestDisaster(t *testing.T) {
 		m.on(ctx, "10.0.0.1", "apt-get purge -y localsnap")
 		m.on(ctx, "10.0.0.1", "test -d /var/lib/localsnap/chunkserver2; ls /etc/localsnap && exit 1; systemctl list-units --all 'localsnap*' | grep running && exit 1; true")
 	}
+}
+
+var asks = regexp.MustCompile(`(?m)^localsnap (node restore( \w+\.db)?|cluster accept-access)$`)
+
+// restore runs one block below a heading of the page on lost metadata servers, as a script would: with --yes.
+func (m *manual) restore(ctx context.Context, heading string, block int) {
+	m.t.Helper()
+	const page = "protect/lost-metadata-servers.md"
+	e := examples(m.t, page, heading)[block]
+	e.Script = asks.ReplaceAllString(e.Script, "$0 --yes")
+	m.runExample(ctx, page, e)
 }
 
 // TestSeparateRoles follows the manual: it starts a process for each role, and then moves each machine

@@ -73,18 +73,17 @@ func (o *operator) freeAndFetchFiles() {
 
 // rescueMarkedVolume restores metadata from before a rollback, and copies the volume's newest write.
 func (o *operator) rescueMarkedVolume() {
-	const page = "protect/lost-metadata-servers.md"
 	o.on(o.ctx, "10.0.0.1", volumeIO+`io write 1 /db; localsnap snapshot create /db@old; io write 2 /db
 		localsnap cluster backup metadata.db
 		localsnap snapshot rollback /db@old; io write 3 /db`)
 	o.loseServers("10.0.0.1", "10.0.0.2", "10.0.0.3")
-	o.do(o.ctx, page, "Only a backup is left")
-	o.do(o.ctx, page, "Add the other servers")
+	o.restore(o.ctx, "Only a backup is left", 0)
+	o.restore(o.ctx, "One server is left", 1)
 	o.on(o.ctx, "10.0.0.2", "systemctl start localsnap-node") // the page shows only the third machine
 	o.awaitAdmin("localsnap volume list | grep '^/db .*rolled-back'")
 
-	o.on(o.ctx, "10.0.0.1", o.console(page, "volume rescue")+"qemu-io -f raw -c 'read -P 3 0 1M' rescued.img")
-	o.do(o.ctx, page, "Accept the restore")
+	o.on(o.ctx, "10.0.0.1", o.console("reference/metadata-restore.md", "volume rescue")+"qemu-io -f raw -c 'read -P 3 0 1M' rescued.img")
+	o.restore(o.ctx, "One server is left", 2)
 	o.awaitAdmin("localsnap cluster status | grep 'One more server may fail'")
 }
 

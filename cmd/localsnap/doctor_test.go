@@ -91,7 +91,7 @@ func TestRolesAreAskedAtOnce(t *testing.T) {
 // The manual renames a surviving server's directory before it restores the cluster from it.
 func TestDoctorIgnoresDirectoryThatIsSetAside(t *testing.T) {
 	t.Parallel()
-	page, err := os.ReadFile("../../docs/protect/lost-metadata-servers.md")
+	page, err := os.ReadFile("../../docs/reference/metadata-restore.md")
 	if err != nil {
 		t.Fatal(err)
 	}
