@@ -1,7 +1,6 @@
 package fsm
 
 import (
-	"bytes"
 	"iter"
 	"maps"
 	"slices"
@@ -109,7 +108,7 @@ func (s *State) Users(now uint64) []UserSummary {
 			named(t.User).Tokens++
 		}
 	}
-	for owner := range s.owners() {
+	for owner := range s.owners("") {
 		named(owner).Volumes = s.liveVolumesOf(owner)
 	}
 
@@ -120,19 +119,20 @@ func (s *State) Users(now uint64) []UserSummary {
 	return sorted
 }
 
-// owners iterates over the users that own a volume or a directory. It reads one index entry of each.
-func (s *State) owners() iter.Seq[string] {
+// owners iterates over the users that own a volume or a directory, and whose names begin with prefix. It reads one index
+// entry of each, in the order of their names.
+func (s *State) owners(prefix string) iter.Seq[string] {
 	return func(yield func(string) bool) {
 		for from := ""; ; {
-			owner, found := "", false
-			s.scan(byPossession, "", from, func(key, _ []byte) bool {
-				owner, _, found = strings.Cut(string(key), text(""))
+			rest, found := "", false
+			s.scan(byPossession, prefix, from, func(key, _ []byte) bool {
+				rest, _, found = strings.Cut(string(key), text(""))
 				return false
 			})
-			if !found || !yield(owner) {
+			if !found || !yield(prefix+rest) {
 				return
 			}
-			from = owner + "\x01" // follows all keys that begin with text(owner)
+			from = rest + "\x01" // follows all keys that begin with text(rest)
 		}
 	}
 }
@@ -144,8 +144,7 @@ func (s *State) liveVolumesOf(user string) (count int) {
 	}
 
 	s.scan(byPossession, text(user), "", func(dirAndName, ref []byte) bool {
-		deleted := bytes.HasPrefix(dirAndName, []byte(text(RecycleBin)))
-		if ref[0] == isVolume && !deleted {
+		if isLiveVolume(dirAndName, ref) {
 			count++
 		}
 		return true
