@@ -135,6 +135,10 @@ func (w *walk) choices(to reflect.Value, owner, name string) []any {
 		return []any{0, f.volume.Seq, f.volume.Seq + 1}
 	case chunk.Token:
 		return []any{chunk.Token{}, w.cut(f.volume)}
+	case NamedSnapshot:
+		other := pickOne(w.random, all[Snapshot](w.State()))
+		source, _ := w.State().VolumeByID(other.Volume)
+		return []any{NamedSnapshot{source.Path, other.Name}}
 	case chunk.Layout:
 		return []any{chunk.Layout{}}
 	case []chunk.Copyset:

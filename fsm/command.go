@@ -168,6 +168,7 @@ var commands = [...]struct {
 	140: {DeleteUser{}, 17, 1, notByOwner, takesClock | takesNote},
 	141: {AdvanceUserDeletion{}, 17, 1, notByOwner, 0},
 	142: {SetSourceDeleted{}, 18, 1, adminMay, 0},
+	143: {ResetClone{}, 18, 1, noneMay, takesClock | takesNote | bindsVolume},
 }
 
 // types is the inverse of commands.

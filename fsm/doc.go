@@ -73,7 +73,7 @@
 //   - Names: path.go, name.go, directory.go, owned.go, label.go, chown.go
 //   - Volumes: volume.go, size.go, content.go, mark.go, encryption.go, persistentvolume.go, limit.go
 //   - Snapshots: snapshot.go, snapshotlimit.go, lineage.go, hold.go, protection.go, schedule.go, scheduletime.go, prune.go, group.go, membership.go, recover.go, undo.go
-//   - Clones: clone.go, clonerepeat.go, flattenlayer.go, children.go, dependents.go, family.go, share.go, guestclone.go, task.go, taskfilter.go
+//   - Clones: clone.go, clonerepeat.go, reset.go, flattenlayer.go, children.go, dependents.go, family.go, share.go, guestclone.go, task.go, taskfilter.go
 //   - Image volumes: image.go, imagehead.go, imagedelete.go, imageguests.go, imagekeep.go, draft.go, localwrites.go, doubt.go
 //   - Deletion: trash.go, trashedsource.go, condemned.go, deferred.go, hidden.go, expiry.go, disposable.go, linger.go, obstacle.go, budget.go
 //   - Freeing data: garbage.go, erosion.go, purge.go, purgeorder.go, dead.go
@@ -84,7 +84,7 @@
 //   - Replicas: chunkserver.go, pool.go, range.go, spread.go, copyset.go, current.go, position.go, rebuild.go
 //   - Disasters: revive.go, acceptance.go, aftermath.go, unfenced.go, liveness.go, mismatch.go, loss.go, unreadable.go
 //   - The cluster: settings.go, address.go, clock.go, server.go, node.go, nodejob.go
-//   - Credentials: token.go, manager.go, suspension.go, login.go, machine.go
+//   - Credentials: token.go, manager.go, tenantvolumes.go, suspension.go, login.go, machine.go
 //   - Users: user.go, username.go, userdeletion.go, userpurge.go
 //   - Events: event.go, eventrepeats.go, activity.go
 package fsm

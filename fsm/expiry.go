@@ -14,10 +14,10 @@ import (
 // A clone can expire. The first Tick after its time moves it to /RecycleBin. No user confirms that deletion, so it
 // is more careful than Delete (see checkExpiry). While an obstacle remains, later Ticks try again.
 
-// reconnectTime is how long an expiry waits for a client that has lost its attachment, in microseconds.
+// reconnectTime is how long an expiry or a reset waits for a client that has lost its attachment, in microseconds.
 const reconnectTime = 90 * 1_000_000
 
-// Expiry says when a clone is deleted. It is zero for a volume that does not expire.
+// Expiry says when a clone is deleted. For a volume that does not expire, only Lost can be set.
 type Expiry struct {
 	At      uint64 // on the cluster clock
 	Refused uint64 `json:",omitempty"` // when its deletion was last refused
@@ -36,6 +36,15 @@ type Expiry struct {
 
 // postponed reports whether an obstacle has prevented the deletion at the last attempt.
 func (e Expiry) postponed() bool { return e.Refused != 0 && !e.Fencing }
+
+// reconnectTimeLeft returns the microseconds for which a lost client may still reconnect, at a reading of the cluster clock.
+func (e Expiry) reconnectTimeLeft(clock uint64) uint64 {
+	if e.Lost == 0 {
+		return 0
+	}
+	end := e.Lost + reconnectTime
+	return end - min(end, clock)
+}
 
 // delay moves the time of an expiry, if there is one, by some microseconds.
 func (e *Expiry) delay(by uint64) {
@@ -115,7 +124,11 @@ func (c SetExpiry) apply(s *State) (any, error) {
 	case c.ExpiresIn == 0 && v.Expiry.LocalWrites:
 		return nil, v.checkNotLocal("lose its expiry")
 	case c.ExpiresIn == 0:
+		lost := v.Expiry.Lost
 		value := v.removeExpiry(nil)
+		if s.Format() >= resetFormat {
+			v.Expiry.Lost = lost
+		}
 		put(s, v)
 		return value, nil
 	case v.protected():
@@ -154,7 +167,7 @@ func (s *State) checkExpiry(v Volume) error {
 	if err := s.checkDiscard(v); err != nil {
 		return err
 	}
-	if lost := v.Expiry.Lost; lost != 0 && s.Clock() < lost+reconnectTime {
+	if v.Expiry.reconnectTimeLeft(s.Clock()) > 0 {
 		return refuse(Occupied, "a client of %s has lost its connection, and may reconnect", v.Path)
 	}
 	return cmp.Or(s.checkNoClones(v), s.checkNoUserHolds(v))
@@ -188,9 +201,12 @@ func (s *State) checkNoUserHolds(v Volume) error {
 	return nil
 }
 
-// awaitReconnect postpones the expiry of a volume whose client has lost its attachment.
+// awaitReconnect postpones the expiry and the reset of a clone whose client has lost its attachment.
 func (s *State) awaitReconnect(id chunk.VolumeID, clock uint64) {
-	if v := s.volume(id); v.Expiry.At != 0 && s.Format() >= 12 {
+	v := s.volume(id)
+	mayExpire := v.Expiry.At != 0 && s.Format() >= 12
+	mayBeReset := v.Origin != nil && s.Format() >= resetFormat
+	if mayExpire || mayBeReset {
 		v.Expiry.Lost = max(s.Clock(), clock)
 		put(s, v)
 	}

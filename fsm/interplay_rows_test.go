@@ -195,6 +195,9 @@ func operations(v Volume) []act {
 		one(Recover{User: ann, Snapshot: sceneSnapshot, UUID: sceneNew}),
 		fixed("RecoverGroup, as the only member", GroupVolume{User: ann, Path: "/gold"}, RecoverGroup{User: ann, Path: path, Name: "s", UUID: sceneNew}),
 		one(Clone{User: ann, Snapshot: sceneSnapshot, Destination: "/new", Lazy: true, UUID: sceneNew}),
+		one(ResetClone{User: ann, Path: path, Volume: v.ID, UUID: sceneNew}),
+		fixed("ResetClone to the newest image, and its undo", ResetClone{User: ann, Path: path, Volume: v.ID, UUID: sceneNew, Newest: true},
+			Delete{User: ann, Path: path}, RestoreFile{User: ann, Path: join(RecycleBin, TrashName("v", v.ID))}),
 		one(Flatten{User: ann, Path: path}),
 		one(CleanTask{User: ann, UUID: sceneTask}),
 

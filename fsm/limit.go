@@ -94,6 +94,17 @@ func (v Volume) BindingLimit() chunk.Limit {
 // stricter returns the lower of two limits, where 0 means unlimited.
 func stricter(a, b uint64) uint64 { return min(cmp.Or(a, b), cmp.Or(b, a)) }
 
+// stricterLimit returns a limit that allows no more than a, and no more than b.
+func stricterLimit(a, b chunk.Limit) chunk.Limit {
+	switch {
+	case a.IOPS == 0 && a.Bandwidth == 0: // the burst of an unlimited volume means nothing
+		return b
+	case b.IOPS == 0 && b.Bandwidth == 0:
+		return a
+	}
+	return chunk.Limit{IOPS: stricter(a.IOPS, b.IOPS), Bandwidth: stricter(a.Bandwidth, b.Bandwidth), Burst: min(a.Burst, b.Burst)}
+}
+
 func checkLimit(l chunk.Limit) error {
 	switch {
 	case l.IOPS != 0 && l.IOPS < minIOPS:

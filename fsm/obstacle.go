@@ -48,6 +48,11 @@ func (s *State) ObstacleTo(c Command) (bound Command, obstacle Obstacle) {
 			obstacle = s.obstacleToDeletion(c, v)
 		}
 		return c, obstacle
+	case ResetClone:
+		if v, err := c.target(s); err == nil {
+			obstacle = s.obstacleToDeletion(c.deletion(), v)
+		}
+		return c, obstacle
 	case CreateSnapshot:
 		if v, ok := s.bind(c.User, c.Path, &c.Volume); ok {
 			obstacle = s.obstacleToSnapshot(v, c.Name, c.MadeBy)

@@ -60,6 +60,7 @@ func attempts(subject chunk.VolumeID) []attempt {
 		{RecoverGroup{User: ann, Path: path, Name: takeImage.Name, UUID: sceneNew}, []Command{GroupVolume{User: ann, Path: path, Group: "g"}}},
 
 		{command: Clone{User: ann, Snapshot: scheduledSnapshot, Destination: "/new", Lazy: true, UUID: sceneNew}},
+		{ResetClone{User: ann, Path: path, Volume: subject, UUID: sceneNew}, []Command{deleteImage, PurgeDone{Volume: subject, Snapshots: []uuid.UUID{takeImage.UUID}}}},
 		{command: Flatten{User: ann, Path: path}},
 		{CleanTask{User: ann, UUID: sceneTask}, []Command{Flatten{User: ann, Path: path}, FlattenDone{Volume: subject}}},
 

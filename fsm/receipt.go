@@ -66,7 +66,7 @@ func (s *State) receiptOf(c Command, value any) Receipt {
 		return Receipt{UUID: value.(Snapshot).UUID}
 	case CreateSnapshots, SaveDraft, ConvertToImages, ConfirmImage:
 		return Receipt{Snapshots: s.withoutLineages(value.([]Snapshot))}
-	case Clone:
+	case Clone, ResetClone:
 		task := value.(Task)
 		return Receipt{UUID: task.UUID, Clone: s.volume(task.Volume).FirstID(), Created: task.Time}
 	case Recover:

@@ -67,6 +67,8 @@ func addsRecords(s *fsm.State, command fsm.Command) bool {
 		return len(c.With) > 0
 	case fsm.Clone:
 		return isVacant(c.User, c.Destination)
+	case fsm.ResetClone: // the recycle bin keeps the record of the old clone
+		return !isVacant(c.User, c.Path)
 	case fsm.CreateSnapshot:
 		return addsSnapshot(c.User, c.Path, c.Name, c.MadeBy)
 	case fsm.CreateSnapshots:
