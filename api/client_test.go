@@ -161,8 +161,11 @@ func TestClientSendsZeros(t *testing.T) {
 				if !ok {
 					text = "/x"
 				}
-				if name == "DeleteFile" && field.Name == "ID" {
+				if (name == "DeleteFile" || name == "ResetClone") && field.Name == "ID" {
 					text = "1-1"
+				}
+				if name == "ResetClone" && field.Name == "To" {
+					text = "/x@s"
 				}
 				if name == "GetBackupPart" {
 					text = exampleUUID

@@ -66,6 +66,24 @@ func TestManagerReachesOnlyItsTenants(t *testing.T) {
 	}
 }
 
+func TestManagerListsOnlyItsTenantsVolumes(t *testing.T) {
+	w := newManagerWorld(t)
+	for _, user := range []string{"t-ann", "t-eu-bob", "t", "ann", "cloud"} {
+		w.must(t, fsm.CreateVolume{User: user, Path: "/" + user, Size: 1 << 30})
+	}
+
+	w.expect("cloud", "ListTenantVolumes&ForUsers=t-*", `"TotalCount":2`)
+	w.expect("cloud", "ListTenantVolumes&ForUsers=t-eu-*", `"TotalCount":1`)
+	w.expect("boss", "ListTenantVolumes&ForUsers=t-*", `"TotalCount":2`)
+	w.expect("cloud", "ListTenantVolumes&ForUsers=t*", `"-5"`)
+	w.expect("cloud", "ListTenantVolumes&User=t-ann&ForUsers=u-*", forbidden)
+
+	w.expect("boss", "CreateToken&For=eu&ForUsers=t-eu-*&Hash="+hashOfSecret("eu"), succeeds)
+	w.expect("eu", "ListTenantVolumes&ForUsers=t-*", forbidden)
+	w.expect("cloud", "CreateToken&For=t-ann&Hash="+hashOfSecret("ann"), succeeds)
+	w.expect("ann", "ListTenantVolumes&User=t-ann&ForUsers=t-*", forbidden)
+}
+
 // Every action accepts User, so a tenant's name there must not open an action that changes the user in For.
 func TestManagerCannotHideBehindUser(t *testing.T) {
 	w := newManagerWorld(t)

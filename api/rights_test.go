@@ -40,7 +40,7 @@ var aboutThings = []string{
 	"CheckRecover&File={volume}&Name=s", "Recover&File={volume}&Name=s", "Recover&Source={snapshot}&Destination={volume}&Lazy=1",
 	"EnableImages&File={volume}", "BeginDraft&File={volume}&Machine=m&Device=d&ExpiresIn=60", "ConfirmImage&File={volume}&Name=s", "DisableImages&File={volume}",
 	"SaveDraft&UUID={reservation}", "RenewReservation&UUID={reservation}&ExpiresIn=60",
-	"SetExpiry&File={clone}&ExpiresIn=60", "RemoveExpiry&File={clone}",
+	"ResetClone&File={clone}&ID=1-1", "SetExpiry&File={clone}&ExpiresIn=60", "RemoveExpiry&File={clone}",
 	"Flatten&File={clone}", "Flatten&UUID={task}", "CleanCloneTask&UUID={task}",
 	"CreateReservation&File={disk}&Machine=m&Device=d", "GetReservations&File={disk}", "GetReservations&UUID={reservation}",
 	"BeginUpdate&UUID={reservation}&Cluster=c&Source=s&Size=1", "CommitUpdate&UUID={reservation}&Time=1&Size=1",

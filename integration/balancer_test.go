@@ -415,6 +415,16 @@ func (l *life) saveImage(ctx context.Context, api *client.Client) {
 	l.must(api.DeleteFile(ctx, client.DeleteFileRequest{User: user, File: volume}))
 }
 
+// reset starts a new clone of volume over, and deletes it.
+func (l *life) reset(ctx context.Context, api *client.Client, volume string) {
+	branch := l.path("branch")
+	old, err := api.CloneVolume(ctx, client.CloneRequest{User: user, File: volume, Name: "kept", Destination: branch})
+	l.must(err)
+	fresh, err := api.ResetClone(ctx, client.ResetCloneRequest{User: user, File: branch, ID: old.ID})
+	l.must(err)
+	l.must(api.DeleteFile(ctx, client.DeleteFileRequest{User: user, File: branch, ID: fresh.ID, Permanent: true}))
+}
+
 // live creates, modifies and deletes volumes and snapshots.
 func (l *life) live(ctx context.Context, api *client.Client) {
 	volume, clone, old, back := l.path("volume"), l.path("clone"), l.path("old"), l.path("back-"+l.name)
@@ -430,6 +440,7 @@ func (l *life) live(ctx context.Context, api *client.Client) {
 	l.old = l.uuid(api.Clone(ctx, client.CloneRequest{User: user, Source: l.snapshot, Lazy: true, Destination: old}))
 	l.must(api.SetExpiry(ctx, client.SetExpiryRequest{User: user, File: clone, ExpiresIn: 3600}))
 	l.must(api.RemoveExpiry(ctx, client.RemoveExpiryRequest{User: user, File: clone}))
+	l.reset(ctx, api, volume)
 	l.saveImage(ctx, api)
 	l.must(api.ShareSnapshot(ctx, client.ShareSnapshotRequest{User: user, UUID: l.snapshot, With: []string{"guest"}}))
 	_, err = api.ListShares(ctx, client.ListSharesRequest{User: user})

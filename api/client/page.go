@@ -34,7 +34,7 @@ func (r Reservation) listKey() string { return r.UUID }
 // the error and stops.
 //
 // fetch must return the page that it is asked for, without filtering it. All asks for overlapping pages of a list of
-// [FileInfo], [Snapshot], [TaskInfo], [Reservation] or [Schedule]. It asks for any other list as one page.
+// [FileInfo], [Relative], [Snapshot], [TaskInfo], [Reservation] or [Schedule]. It asks for any other list as one page.
 func All[E any](fetch func(Page) ([]E, error)) iter.Seq2[E, error] {
 	var none E
 	if _, hasKeys := any(none).(listed); hasKeys {

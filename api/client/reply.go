@@ -21,7 +21,7 @@ type UUIDReply struct {
 	UUID string // of the new snapshot or task
 }
 
-// CloneReply is the reply of [Client.CloneVolume].
+// CloneReply is the reply of [Client.CloneVolume] and [Client.ResetClone].
 type CloneReply struct {
 	Reply
 	UUID string // of the task

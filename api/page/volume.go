@@ -69,6 +69,12 @@ func (v *volumeView) MayExpire() bool {
 	return clone && !standby && v.Protection != client.Protected && v.Image == nil
 }
 
+// MayReset reports whether the volume is a clone of a kind that the API can reset.
+func (v *volumeView) MayReset() bool {
+	hasOtherRole := v.Private || v.PersistentVolume != nil || v.Group != ""
+	return v.MayExpire() && !hasOtherRole
+}
+
 // inTrash reports whether file is the path of a deleted volume.
 func inTrash(file string) bool { return strings.HasPrefix(file, client.RecycleBin+"/") }
 

@@ -154,6 +154,7 @@ var volumeActions = map[string]action{
 	"clone-shared":    cloneSharedAction,
 	"schedule":        scheduleAction,
 	"remove-schedule": removeScheduleAction,
+	"reset":           resetAction,
 	"expire":          expireAction,
 	"remove-expiry":   removeExpiryAction,
 	"end-draft":       endDraftAction,

@@ -180,9 +180,7 @@ func getFamily(p *params) operation {
 
 		answer := &client.FamilyReply{Family: make([]client.Relative, len(family)), More: more}
 		for i, r := range family {
-			answer.Family[i].FileInfo = renderVolume(m, s, p.now, r.Volume)
-			answer.Family[i].Parent = renderParent(s, r)
-			answer.Family[i].Source = renderSource(r.Source)
+			answer.Family[i] = renderRelative(m, s, p.now, r)
 			if v := r.Volume; v.Path == file {
 				answer.Flattened = v.Origin != nil && v.Parent == uuid.Nil
 			}
@@ -190,6 +188,10 @@ func getFamily(p *params) operation {
 		answer.GuestClones, err = countGuestClones(s, user, file, "")
 		return answer, err
 	})
+}
+
+func renderRelative(m Metadata, s *fsm.State, now uint64, r fsm.Relative) client.Relative {
+	return client.Relative{FileInfo: renderVolume(m, s, now, r.Volume), Parent: renderParent(s, r), Source: renderSource(r.Source)}
 }
 
 func renderParent(s *fsm.State, r fsm.Relative) *client.Snapshot {

@@ -9,6 +9,7 @@ import (
 	"github.com/localsnap/localsnap/api/internal/access"
 	"github.com/localsnap/localsnap/api/internal/apierror"
 	"github.com/localsnap/localsnap/api/internal/measure"
+	"github.com/localsnap/localsnap/chunkserver/chunk"
 	"github.com/localsnap/localsnap/fsm"
 )
 
@@ -80,20 +81,31 @@ func deleteFile(p *params) operation {
 	if id == "" {
 		return just(c)
 	}
-	if _, err := fmt.Sscanf(id, "%d-", &c.Volume); err != nil || c.Volume == 0 {
+	c.Volume = p.volumeNumber(id)
+	return matchingID(c.User, c.Path, id, just(c))
+}
+
+// volumeNumber returns the number with which id, the value of the parameter ID, begins.
+func (p *params) volumeNumber(id string) (first chunk.VolumeID) {
+	if _, err := fmt.Sscanf(id, "%d-", &first); err != nil || first == 0 {
 		p.fail("parameter ID: %.64q is not the ID of a volume", id)
 	}
-	// The command compares only the number, which a restored cluster can reuse, and only from format 10 on.
+	return first
+}
+
+// matchingID guards a command that expects the volume with an ID at path. The command itself compares only the number,
+// which a restored cluster can reuse, and only from format 10 on.
+func matchingID(user, path, id string, do operation) operation {
 	return guarded(func(s *fsm.State) error {
-		f, err := s.File(c.User, c.Path)
+		f, err := s.File(user, path)
 		if err != nil {
 			return nil // the command handles a missing path, and that of another user
 		}
 		if f.Volume == nil || measure.FileID(*f.Volume) != id {
-			return apierror.New(client.InvalidStatus, "%s is no longer the volume that was selected: check it, and select it again", c.Path)
+			return apierror.New(client.InvalidStatus, "%s is no longer the volume that was selected: check it, and select it again", path)
 		}
 		return nil
-	}, just(c))
+	}, do)
 }
 
 func labelFile(p *params) operation {

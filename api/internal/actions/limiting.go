@@ -23,6 +23,7 @@ var limiting = map[string][]string{
 	"DeleteSnapshot":    {"UUID", "File"},
 	"UnshareSnapshot":   {"With"},
 	"Clone":             {"Private", "Image", "Size", "Bytes", "Every", "Keep", "At"},
+	"ResetClone":        {"Newest"},
 	"EnableImages":      {"AtActivation"},
 	"BeginDraft":        {"Name", "Fresh", "Keep", "With"},
 	"CreateReservation": {"Name", "Exclusive", "Mark"},

@@ -46,6 +46,29 @@ func checkMayGive(ctx context.Context, m Metadata, owner string) error {
 	return checkTenantEnabled(m, who, "CreateDir", owner)
 }
 
+// listTenantVolumes needs no check of its own. A manager may name a pattern only if that begins with the manager's prefix,
+// and then each user that matches the pattern is a tenant.
+func listTenantVolumes(p *params) operation {
+	tenants, label, page := p.tenants(p.required("ForUsers")), p.filled("Label"), p.page()
+	return survey(func(m Metadata, s *fsm.State) (reply, error) {
+		volumes, total, err := s.TenantVolumes(tenants, label, page)
+		answer := &client.TenantVolumesReply{TotalCount: total, Volumes: make([]client.Relative, len(volumes))}
+		for i, r := range volumes {
+			answer.Volumes[i] = renderRelative(m, s, p.now, r)
+		}
+		return answer, err
+	})
+}
+
+// tenants parses pattern, the value of the parameter ForUsers.
+func (p *params) tenants(pattern string) fsm.TenantPrefix {
+	prefix, err := fsm.ParseTenants(pattern)
+	if err != nil {
+		p.fail("parameter ForUsers: %v", err)
+	}
+	return prefix
+}
+
 // seesToken reports whether a caller may list and revoke a token. To a manager, all but the issued tokens of its
 // tenants seem absent.
 func seesToken(who access.Caller, t fsm.Token) bool {

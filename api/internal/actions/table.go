@@ -60,6 +60,7 @@ var table = map[string]row{
 	"RecoverGroup":  {handle: recoverGroup, rights: access.Owners, keyed: true, audit: notes("the group of %.400s was rolled back to snapshot %s", "File", "Name"), probe: probeRollback},
 
 	"Clone":             {handle: clone, rights: access.Owners, keyed: true},
+	"ResetClone":        {handle: resetClone, rights: access.Owners, keyed: true, audit: notes("%.400s was reset", "File"), carriesNote: true},
 	"Flatten":           {handle: flatten, rights: access.Owners, keyed: true},
 	"SetExpiry":         {handle: setExpiry, rights: access.Owners, keyed: true},
 	"RemoveExpiry":      {handle: removeExpiry, rights: access.Owners, keyed: true},
@@ -194,6 +195,8 @@ var table = map[string]row{
 	"LimitFile":  {handle: limitFile, rights: access.Managers, tenant: "User", keyed: true},
 	"SetQuota":   {handle: setQuota, rights: access.Managers, tenant: "For"},
 	"ListQuotas": {handle: listQuotas, rights: access.AnyManager | access.Readers},
+
+	"ListTenantVolumes": {handle: listTenantVolumes, rights: access.Managers | access.Readers, tenant: "ForUsers"},
 
 	"ListCrowdedImageVolumes": {handle: listCrowdedImageVolumes, rights: access.Admins | access.Readers},
 

@@ -116,10 +116,7 @@ func (p *params) token() fsm.Token {
 		}
 	}
 	if pattern := p.filled("ForUsers"); pattern != "" {
-		var err error
-		if t.Prefix, err = fsm.ParseTenants(pattern); err != nil {
-			p.fail("parameter ForUsers: %v", err)
-		}
+		t.Prefix = p.tenants(pattern)
 	}
 	if seconds := p.number("Seconds", maxTokenSeconds, 0); seconds > 0 {
 		t.Expires = p.now + seconds*second

@@ -15,7 +15,7 @@ import (
 
 // volumeActions lists the actions that leave a volume note. The name of the action is the Key of its note.
 var volumeActions = []string{
-	"DeleteFile", "ChangeOwner", "ProtectFile", "UnprotectFile",
+	"DeleteFile", "ResetClone", "ChangeOwner", "ProtectFile", "UnprotectFile",
 	"DeleteSnapshot", "ShareSnapshot", "UnshareSnapshot", "Recover", "RecoverGroup", "Rescue",
 	"EnableImages", "DisableImages", "ConfirmImage",
 	"DeleteReservation", "TakeOver",
