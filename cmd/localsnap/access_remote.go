@@ -33,9 +33,10 @@ func (a *access) remoteAccess(ctx context.Context, gateway gatewayAddress) (*dis
 	if err != nil {
 		return nil, err
 	}
-	if !who.Data {
-		if gateway.configured() == "" && !listens(devGateway) {
-			return nil, commandError{a.command, errNoDataToken}
+	if refusal := a.checkOpensData(who); refusal != nil {
+		usesDev := !who.Data && listens(devGateway)
+		if gateway.configured() == "" && !usesDev {
+			return nil, commandError{a.command, refusal}
 		}
 		return nil, nil
 	}
@@ -47,6 +48,19 @@ func (a *access) remoteAccess(ctx context.Context, gateway gatewayAddress) (*dis
 	}
 	remote.Credentials = given
 	return &remote, nil
+}
+
+// checkOpensData returns an error if the servers would refuse the data of a.User to who, the caller of a's token.
+func (a *access) checkOpensData(who client.CallerReply) error {
+	actsForTenant := who.ForUsers != "" && a.User != who.User
+	switch {
+	case actsForTenant:
+		return fmt.Errorf("a manager's token opens no tenant's data, so this needs a token of %s: create one with localsnap token create %s --data, and pass it with --token-file",
+			a.User, argument(a.User))
+	case !who.Data:
+		return errNoDataToken
+	}
+	return nil
 }
 
 // describeRemote returns the servers of a, and the origins of its credentials. who is the caller of a's token.

@@ -16,6 +16,7 @@ type cloneCmd struct {
 
 	Create  cloneCreate  `cmd:"" help:"Create a volume from a snapshot, or from the current content of a volume."`
 	List    cloneList    `cmd:"" help:"List the clones that still read from a volume or snapshot."`
+	Reset   cloneReset   `cmd:"" help:"Start a clone over from its source, or from another snapshot."`
 	Flatten cloneFlatten `cmd:"" help:"Make a clone independent of its source, also while it is in use."`
 	Expire  cloneExpire  `cmd:"" help:"Set, renew or remove the time at which a clone is deleted."`
 }
@@ -188,6 +189,7 @@ func (c *cloneList) Run(ctx context.Context, a *access) error {
 		return advise(err, c.Of.String())
 	}
 	a.noteGuestClones(reply)
+	a.noteTenants(ctx)
 	return a.show(reply.FileInfos, func(w io.Writer) error { return printVolumes(w, reply.FileInfos) })
 }
 

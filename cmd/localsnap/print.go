@@ -88,12 +88,14 @@ func encryptedText(f client.FileInfo) string {
 	return "-"
 }
 
-// optionalColumns follow the fixed columns of a volume table, each only if some volume needs it.
-var optionalColumns = []struct {
+// An optionalColumn follows the fixed columns of a volume table, if some volume needs it.
+type optionalColumn struct {
 	header string
 	needed func(client.FileInfo) bool
 	text   func(client.FileInfo) string
-}{
+}
+
+var optionalColumns = []optionalColumn{
 	{"POOL", func(f client.FileInfo) bool { return poolOf(f) != fsm.DefaultPool }, poolOf},
 	{"BACKUP", func(f client.FileInfo) bool { return f.Backup != nil }, backupText},
 	{"GROUP", func(f client.FileInfo) bool { return f.Group != "" }, func(f client.FileInfo) string { return cmp.Or(f.Group, "-") }},
@@ -113,10 +115,10 @@ func purgeText(f client.FileInfo) string {
 	return timeText(f.PurgedBy)
 }
 
-func printVolumes(w io.Writer, files []client.FileInfo) error {
+func printVolumes(w io.Writer, files []client.FileInfo, more ...optionalColumn) error {
 	header := "PATH\tSIZE\tSTATE\tOWNER\tCREATED\tSCHEDULE\tTAKES"
 	var optional []func(client.FileInfo) string
-	for _, column := range optionalColumns {
+	for _, column := range slices.Concat(optionalColumns, more) {
 		if slices.ContainsFunc(files, column.needed) {
 			header, optional = header+"\t"+column.header, append(optional, column.text)
 		}

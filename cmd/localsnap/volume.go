@@ -113,12 +113,17 @@ type volumeList struct {
 	Directory string `arg:"" default:"/" help:"Directory to list. Deleted volumes are in /RecycleBin. Default: ${default}."`
 	Recursive bool   `short:"r" help:"Also list all subdirectories, except /RecycleBin."`
 	Label     string `placeholder:"TEXT" help:"List your volumes that have this label instead, in all directories except /RecycleBin."`
+	ForUsers  string `placeholder:"PATTERN" help:"List the volumes of all users that match a pattern such as 't-*' instead, with their sources. Only for those users' manager, or an administrator. With --label, list only those that have the label."`
 	window
 }
 
 func (c *volumeList) Validate() error {
-	if c.Label != "" && c.Directory != "/" {
+	switch {
+	case c.Directory == "/":
+	case c.Label != "":
 		return errors.New("--label searches all directories: omit the directory")
+	case c.ForUsers != "":
+		return errors.New("--for-users searches all directories: omit the directory")
 	}
 	return nil
 }
@@ -129,6 +134,10 @@ func (*volumeList) Help() string {
 }
 
 func (c *volumeList) Run(ctx context.Context, a *access) error {
+	if c.ForUsers != "" {
+		return c.listTenants(ctx, a)
+	}
+
 	list, of := a.directory, c.Directory
 	if c.Label != "" {
 		list, of = a.labeled, c.Label
@@ -139,6 +148,7 @@ func (c *volumeList) Run(ctx context.Context, a *access) error {
 	if err != nil {
 		return err
 	}
+	a.noteTenants(ctx)
 	return a.show(files, func(w io.Writer) error {
 		defer a.explainRisks(files...)
 		return printVolumes(w, files)

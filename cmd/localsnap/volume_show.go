@@ -112,17 +112,23 @@ func (d *volumeDetails) print(w io.Writer) error {
 }
 
 func (d *volumeDetails) parentText() string {
-	switch {
-	case d.Status == client.FileDone:
+	if d.Status == client.FileDone {
 		return "none"
-	case d.Source != nil && d.Source.Name != "":
-		return word(d.Source.File+"@"+d.Source.Name) + sourceState(*d.Source)
-	case d.Parent == nil:
-		return "a volume of another user"
-	case d.Parent.Name == "":
-		return fmt.Sprintf("%s, as of %s", word(d.Parent.File), timeText(d.Parent.Time))
 	}
-	return word(d.Parent.File + "@" + d.Parent.Name)
+	return sourceText(d.Parent, d.Source, word)
+}
+
+// sourceText describes the snapshot from which an unflattened clone reads. It passes each name through escape.
+func sourceText(parent *client.Snapshot, source *client.CloneSource, escape func(string) string) string {
+	switch {
+	case source != nil && source.Name != "":
+		return escape(source.File+"@"+source.Name) + sourceState(*source)
+	case parent == nil:
+		return "a volume of another user"
+	case parent.Name == "":
+		return fmt.Sprintf("%s, as of %s", escape(parent.File), timeText(parent.Time))
+	}
+	return escape(parent.File + "@" + parent.Name)
 }
 
 func sourceState(s client.CloneSource) string {
