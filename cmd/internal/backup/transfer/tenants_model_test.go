@@ -28,12 +28,19 @@ var (
 // tenantNames are used again after each purge.
 var tenantNames = []string{"ann", "bob"}
 
+const (
+	goldenVolume = "/golden"
+	branchPrefix = "/branch-of-" // the tenant's ID follows
+)
+
 // keptBackups is the model's retention policy.
 const keptBackups = 3
 
 // Two sites share a repository, while tenants come and go. Once a run has recorded a purge or the end of a share, no
 // later restore or follow run gives that access back unasked. The present tenants keep theirs, a failover activates
 // exactly the volumes of the last run, and a prune deletes no backup that the policy or a catalog keeps.
+//
+// Tenants also reset their branches, which are clones of root's image. A branch's copy must always have the content of the last run.
 //
 // Each tenant has a unique ID, such as ann.3. That is the label of its volumes, and the name of its own directory.
 func TestTenantsAtTwoSites(t *testing.T) {
@@ -71,6 +78,8 @@ type tenantSite struct {
 
 	// revived means that the site has accepted older metadata, whose volumes may have lost their data.
 	revived bool
+	// lostClients means that the site has restored its metadata, so each volume counts as having lost a client.
+	lostClients bool
 }
 
 // A savepoint is a backup of the metadata of the site in service.
@@ -96,6 +105,7 @@ type tenants struct {
 	// As the runs have recorded them.
 	recorded  access
 	cataloged []client.FileInfo
+	branches  map[string]blocks  // their content, by path
 	failed    map[string]Outcome // the volumes that the last run could not save
 	everFreed map[string]time.Time
 	runs      []time.Time // the ends of those of the site in service
@@ -115,10 +125,14 @@ func newTenants(t *testing.T, seed uint64) *tenants {
 	for _, name := range tenantNames {
 		m.admit(name)
 	}
+	m.publishImage()
 	m.shareSnapshot()
 	m.save()
-	m.backUpAll()
-	m.follow()
+	for range 2 { // the second reset replaces a branch that has a copy
+		m.resetBranch(tenantNames[0])
+		m.backUpAll()
+		m.follow()
+	}
 	return m
 }
 
@@ -134,7 +148,7 @@ func (m *tenants) playRound() {
 		{"new volume", 2, m.addVolume}, {"deletion", 2, m.deleteVolume}, {"share", 3, m.shareSnapshot}, {"end of a share", 2, m.endShare},
 		{"purge and reuse", 3, m.replaceTenant}, {"backup", 6, m.backUpAll}, {"prune", 2, m.pruneAndCheck}, {"follow run", 4, m.follow},
 		{"restore by time", 2, m.restoreEarlier}, {"restore of one", 3, m.restoreOne}, {"failover", 1, m.switchSites},
-		{"saved metadata", 1, m.save}, {"restore of the metadata", 1, m.revive},
+		{"saved metadata", 1, m.save}, {"restore of the metadata", 1, m.revive}, {"reset", 3, func() { m.resetBranch(m.anyName()) }},
 	} {
 		round = append(round, slices.Repeat([]operation{o}, o.count)...)
 	}
@@ -200,6 +214,44 @@ func (m *tenants) addVolume() {
 	m.createVolume(name, "/"+m.unique("volume"))
 }
 
+func (m *tenants) publishImage() {
+	ctx := m.t.Context()
+	m.must(m.API.CreateFile(ctx, client.CreateFileRequest{User: root, File: goldenVolume, Bytes: 1 << 20}))
+	m.write(goldenVolume, 0, 2, 1)
+	_, err := m.API.CreateSnapshot(ctx, client.CreateSnapshotRequest{User: root, File: goldenVolume, Name: "image"})
+	m.must(err, m.API.ShareSnapshot(ctx, client.ShareSnapshotRequest{User: root, File: goldenVolume, Name: "image", All: true}))
+}
+
+// resetBranch resets a tenant's branch, which it first creates if necessary. It then writes a block that no other branch has.
+func (m *tenants) resetBranch(name string) {
+	ctx, tenant := m.t.Context(), m.now.tenants[name]
+	branch := branchPrefix + tenant
+
+	old, err := m.volume(ctx, branch)
+	if client.Refused(err, client.NotExist) {
+		_, err = m.API.Clone(ctx, client.CloneRequest{User: name, File: goldenVolume, Name: "image", Destination: branch, Label: tenant})
+		m.must(err)
+		old, err = m.volume(ctx, branch)
+	}
+	m.must(err)
+
+	_, err = m.API.ResetClone(ctx, client.ResetCloneRequest{User: name, File: branch, ID: old.ID, To: goldenVolume + "@image"})
+	hasSnapshots := client.Refused(err, client.UnderSnapshot) && len(m.images(branch)) > 0
+	awaitsClients := client.Refused(err, client.Occupied) && m.lostClients
+	if hasSnapshots || awaitsClients {
+		m.counts["refused reset"]++
+		return
+	}
+	m.must(err)
+
+	if got, want := m.read(branch), m.read(goldenVolume+"@image"); !maps.Equal(got, want) {
+		m.t.Fatalf("after its reset, %s has %v, want %v", branch, got, want)
+	}
+	m.serial++
+	m.write(branch, int64(m.serial%256), 1, 2)
+	m.counts["checked: reset"]++
+}
+
 func (m *tenants) deleteVolume() {
 	if f, found := m.anyVolume(); found {
 		m.destroy(f, m.oneIn(2))
@@ -228,7 +280,7 @@ func (s *site) sharedSnapshots(volume string) []client.Snapshot {
 
 func (m *tenants) endShare() {
 	for _, f := range m.inService() {
-		if shared := m.sharedSnapshots(f.File); len(shared) > 0 {
+		if shared := m.sharedSnapshots(f.File); len(shared) > 0 && f.File != goldenVolume {
 			m.must(m.API.UnshareSnapshot(m.t.Context(), client.UnshareSnapshotRequest{User: root, UUID: shared[0].UUID}))
 			delete(m.now.guests, shared[0].Name)
 			return
@@ -266,6 +318,14 @@ func (m *tenants) allow(results []Result, err error) map[string]Outcome {
 func (m *tenants) backUpAll() {
 	m.failed = m.allow(m.BackupAll(m.t.Context(), "/", m.repo, new(backup.Work)))
 	m.recorded, m.cataloged, m.runs = m.now.clone(), m.inService(), append(m.runs, time.Now())
+
+	m.branches = make(map[string]blocks)
+	for _, f := range m.cataloged {
+		if strings.HasPrefix(f.File, branchPrefix) && m.failed[f.File] == BackedUp {
+			m.branches[f.File] = m.read(f.File)
+		}
+	}
+
 	for name, t := range m.freed {
 		if t.After(m.everFreed[name]) {
 			m.everFreed[name] = t
@@ -346,7 +406,7 @@ func (m *tenants) checkRevoked(b *tenantSite, f client.FileInfo) {
 			m.t.Fatalf("%s of the purged tenant %s belongs to %s", f.File, tenant, f.User)
 		}
 	}
-	if f.Type == client.Directory {
+	if f.Type == client.Directory || f.File == goldenVolume {
 		return
 	}
 	if stateOf(f) == client.Standby && f.Restored.Time != 0 && micros(f.Restored.Time).Before(m.everFreed[f.User]) { // even if the source has forgotten the purge
@@ -378,6 +438,12 @@ func (m *tenants) checkCopy(source client.FileInfo) {
 	}
 	if f.HasShares != source.HasShares {
 		m.t.Fatalf("the copy of %s has the shares %+v", source.File, m.standby.sharedSnapshots(f.File))
+	}
+	if want, isBranch := m.branches[source.File]; isBranch {
+		m.counts["checked: content of a branch"]++
+		if got := m.standby.read(source.File); !maps.Equal(got, want) {
+			m.t.Fatalf("the copy of %s has %v, want %v", source.File, got, want)
+		}
 	}
 }
 
@@ -483,6 +549,7 @@ func (m *tenants) savepoint() savepoint {
 func (m *tenants) revive() {
 	chosen := m.savepoint()
 	m.restoreMetadata(m.saved.file)
+	m.lostClients = true
 
 	before := m.store.Objects()
 	_, err := m.BackupAll(m.t.Context(), "/", m.repo, new(backup.Work))
