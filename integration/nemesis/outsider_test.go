@@ -82,15 +82,33 @@ func (o *outsider) administer(args ...string) string {
 // startSecureBalancer runs a balancer on port 443, and returns the certificate of its authority.
 func (o *outsider) startSecureBalancer(kind balancer.Kind) string {
 	b := o.newProcess("balancer")
-	ca, own, pair := filepath.Join(b.dir, "ca"), filepath.Join(b.dir, "api"), filepath.Join(b.dir, "api.pem")
+	ca := filepath.Join(b.dir, "ca")
 	must(o.t, tool("", o.program, "cert", "ca", "--out", ca))
-	must(o.t, tool("", o.program, "cert", "node", "api", "--ca", ca, "--role=balancer", "--host", b.address, "--out", own))
-	must(o.t, os.WriteFile(pair, []byte(o.readFile(own+"/server-cert.pem")+o.readFile(own+"/server-key.pem")), 0o600))
 
 	o.balancer = b
+	pair := o.certifyBalancer("api", ca)
 	o.setup = balancer.Setup{Kind: kind, Deploy: cmp.Or(o.deploy, currentDeploy), Listen: b.address + ":443", Servers: strings.Split(o.addresses(), ","), CA: o.authority, Certificate: pair}
 	o.launchBalancer()
 	return o.readFile(ca + "/ca-cert.pem")
+}
+
+// certifyBalancer lets the CA in a directory issue a certificate for the balancer. It returns the file that has it and its key.
+func (o *outsider) certifyBalancer(name, ca string) (pair string) {
+	own := filepath.Join(o.balancer.dir, name)
+	must(o.t, tool("", o.program, "cert", "node", name, "--ca", ca, "--role=balancer", "--host", o.balancer.address, "--out", own))
+	must(o.t, os.WriteFile(own+".pem", []byte(o.readFile(own+"/server-cert.pem")+o.readFile(own+"/server-key.pem")), 0o600))
+	return own + ".pem"
+}
+
+// serveAsClusterAddress makes the balancer of a secure fleet look like the cluster's address: it listens on port 5555, and only
+// the cluster's CA verifies it.
+func (o *outsider) serveAsClusterAddress() {
+	o.balancer.kill()
+	o.setup.Listen, o.setup.Certificate = o.balancer.address+":5555", o.certifyBalancer("address", filepath.Dir(o.authority))
+	o.launchBalancer()
+
+	o.putFile("ca-cert.pem", o.readFile(o.authority))
+	o.sh("install -D -m 644 -t /srv/ca ca-cert.pem; unset SSL_CERT_FILE; export LOCALSNAP_TLS=/srv/ca LOCALSNAP_SERVERS=" + o.setup.Listen)
 }
 
 // currentDeploy has this version's files for the balancers.

@@ -225,23 +225,32 @@ func runEncrypted(o *outsider) {
 	)
 }
 
-// A user without root follows the manual, with a token in a variable. The test also runs the commands of its workflows.
+// A user without root follows the manual from its invitation on. The test also runs the commands of its workflows, with their variables.
 func TestRunPage(t *testing.T) { onBothPaths(t, testRunPage) }
 
 func testRunPage(t *testing.T, path writePath) {
 	testneed.Programs(t, "sudo", "make", "qemu-img", "qemu-io")
-	o := startRunner(t)
+	o := newRunner(startSecureFleet(t))
+	o.serveAsClusterAddress()
 	const page = "../../docs/use/ci.md"
 
 	var steps []pages.Example
-	for _, heading := range []string{"Prepare a runner", "A nightly refresh", "A database for each job", "A build cache", "Jobs without root"} {
+	for _, heading := range []string{"Prepare a runner", "A nightly refresh", "A database for each job", "A build cache", "Jobs without root", "Keep the token in a secret"} {
 		examples, err := pages.Read(page, heading)
 		must(t, err)
 		steps = append(steps, examples...)
 	}
 	localDir := map[writePath]string{localWrites: "/srv"}[path]
 	o.sh("export LOCALSNAP_LOCAL_DIR=" + localDir)
-	o.putFile("page", strings.NewReplacer("disks.example.com", o.balancer.address, "/var/tmp", localDir).Replace(pages.Join(steps).Script))
+	here := strings.NewReplacer("10.0.0.50", o.balancer.address, "/var/tmp", localDir, "/etc/localsnap-ca", "/srv/home/ca", "sudo install", "install")
+	o.putFile("page", here.Replace(pages.Join(steps).Script))
+	o.putFile("ci.invitation", o.administer("token", "create", "ci", "--data", "--invite", "--balancer", o.setup.Listen, "--tls", filepath.Join(o.dir, "admin")))
+
+	var variables string
+	for _, v := range regexp.MustCompile(`(?m)^ +(LOCALSNAP_(?:SERVERS|TLS)): (.*)$`).FindAllStringSubmatch(o.readFile(page), -1) {
+		variables += " " + v[1] + "=" + here.Replace(v[2])
+	}
+	const unconfigured = "unprivileged env -u XDG_CONFIG_HOME -u LOCALSNAP_SERVERS -u LOCALSNAP_TLS -u LOCALSNAP_TOKEN_FILE"
 
 	var workflows []string
 	for _, step := range regexp.MustCompile(`(?m)^ +- (?:run: exec )?((?:localsnap|make) .*)\n( +if: )?`).FindAllStringSubmatch(o.readFile(page), -1) {
@@ -257,13 +266,14 @@ func testRunPage(t *testing.T, path writePath) {
 	o.putFile("rule", "Defaults log_input, iolog_dir=/srv/sudo-io\n"+strings.NewReplacer("runner", "#65534", "/usr/local/bin", "/srv/home").Replace(rule))
 
 	o.sh(
-		"unprivileged true && chmod +x refresh.sh && install -o 65534 page workflows refresh.sh Makefile /srv/home",
+		"unprivileged true && chmod +x refresh.sh && install -o 65534 -m 700 page workflows refresh.sh Makefile ci.invitation /srv/home",
 		"echo 'root ALL=(ALL) ALL' >sudoers && chmod 440 sudoers && mount --bind sudoers /etc/sudoers && mount -t tmpfs tmpfs /etc/sudoers.d",
 		"exits 125 unprivileged localsnap run /any --mount /srv/db -- true && grep 'sudo -n has failed' said",
 		"cat rule >>sudoers",
 		`[ -z "$driver" ] || sed -i 's/localsnap run/& --fuse/' /srv/home/page /srv/home/workflows`,
-		"exits 0 unprivileged sh -ex page && ! grep 'does not write locally' said",
-		"LOCALSNAP_TOKEN=$(cat ci.token) LOCALSNAP_TOKEN_FILE= unprivileged env RUNNER_TEMP=/srv/home/temp sh -ex workflows",
+		"exits 0 "+unconfigured+" sh -ex page && ! grep 'does not write locally' said",
+		"LOCALSNAP_TOKEN=$(cat ci.token) "+unconfigured+variables+" RUNNER_TEMP=/srv/home/temp sh -ex workflows",
+		"LOCALSNAP_TOKEN= "+unconfigured+variables+" localsnap run /ci/cache --mount /srv/home/fork --size 20G --try-save -- test ! -e /srv/home/fork/builds",
 		"test ! -e /srv/sudo-io",
 		`run /ci/golden -- sh -ec 'grep -x "65534 " /srv/db/refreshes; grep -Ff ci.token /srv/db/refreshes >/dev/null'`,
 		`run /ci/cache -- sh -ec '[ $(wc -l </srv/db/builds) = 3 ]; [ $(stat -c %u /srv/db) = 65534 ]'`,
