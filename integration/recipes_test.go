@@ -41,16 +41,16 @@ awk '$1 ~ "^/dev/loop" && $2 ~ "^/tmp/" { print $2 }' /proc/mounts | xargs -r um
 mount -t tmpfs tmpfs /srv
 cd /srv`
 
-// A branch sees the seeded rows, and deleting them does not affect the original.
+// A branch sees the seeded rows, and deleting them does not affect the original. A reset brings them back.
 func TestPostgresRecipe(t *testing.T) {
 	need(t, "pg_ctlcluster", "nbdfuse", "qemu-nbd", "mkfs.ext4")
 	testneed.Root(t)
 	t.Parallel()
-	recipe := pages.Join(examples(t, "use/recipes.md", "A PostgreSQL branch per CI build"))
+	recipe := pages.Join(append(examples(t, "use/recipes.md", "A PostgreSQL branch per CI build"), examples(t, "use/recipes.md", "A branch for each pull request")...))
 	out := runRecipe(t, t.TempDir(), recipe, `PATH=$PATH:$(ls -d /usr/lib/postgresql/*/bin | tail -1)`+privateSrv, `
 runuser -u postgres -- pg_ctl stop -D /srv/pg/data -m immediate
 localsnap detach /pg`, inNamespaces...)
-	for _, want := range []string{"\nDELETE 1000\n", "\n1000\n"} {
+	for _, want := range []string{"\nDELETE 1000\n", "\n1000\n", "\n1000 users\n"} {
 		if !strings.Contains(out, want) {
 			t.Errorf("the output lacks %q:\n%s", want, out)
 		}
