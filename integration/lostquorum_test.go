@@ -20,10 +20,12 @@ const maxRecoveryCalls = 10
 
 // TestDoctorLeadsFromLostQuorum loses one machine and the log of another one's server, while the cluster has an address and
 // a disk that uses it. It then runs only the localsnap commands that doctor prints, in their order, and each must work at once.
+// The directory of the remaining server is a mount point.
 func TestDoctorLeadsFromLostQuorum(t *testing.T) {
 	s := newAddressSite(t)
 	need(t, "nbdfuse", "mkfs.ext4", "script")
 	s.do(s.ctx, "install/machines.md", "3. Set the address")
+	s.on(s.ctx, "10.0.0.1", "cd /var/lib/localsnap; systemctl stop localsnap-node; mount --bind server server; systemctl start localsnap-node")
 	resumeDisk := s.attachThroughAddress()
 	s.awaitHealth()
 	r := &recovery{operator: &s.operator}
@@ -57,6 +59,7 @@ func TestDoctorLeadsFromLostQuorum(t *testing.T) {
 // The result checks that the same disk still has that data, and accepts more.
 func (s *addressSite) attachThroughAddress() (resume func()) {
 	s.t.Helper()
+	s.holder(3)
 	s.admin("mkdir trust db; cp admin/ca-cert.pem trust; (umask 077; localsnap token create bob --data >bob.token)")
 
 	// One script must use the disk, because each has its own mount namespace.

@@ -1,9 +1,11 @@
 package main
 
 import (
+	"bytes"
 	"context"
 	"errors"
 	"io"
+	"net/netip"
 	"os"
 	"path/filepath"
 	"runtime"
@@ -13,6 +15,7 @@ import (
 	"time"
 
 	"github.com/localsnap/localsnap/cluster"
+	"github.com/localsnap/localsnap/fsm"
 	"github.com/localsnap/localsnap/integration/testkit/polltest"
 	"github.com/localsnap/localsnap/integration/testkit/tier"
 )
@@ -231,6 +234,54 @@ func (s *serverSite) commitReplacement(id, backup string) {
 	if err := errors.Join(err, r.Commit(time.Now()), r.Close()); err != nil {
 		s.t.Fatal(err)
 	}
+}
+
+func TestRestoreNamesItsChanges(t *testing.T) {
+	tier.Full(t)
+	t.Parallel()
+	s := newServerSite(t, "node", 1)
+	s.run("volume", "create", "/v", "1G")
+	s.run("snapshot", "create", "/v@s")
+	s.run("clone", "create", "/v@s", "/job", "--expires-in=2h")
+	s.run("cluster", "backup", s.backup())
+	applyToBackup(t, s.backup(), fsm.SetAddress{IP: netip.MustParseAddr("192.0.2.50")}, fsm.AllowClient{Network: netip.MustParsePrefix("192.0.2.20/32"), For: "ann"})
+	s.stop("s1")
+	s.expectRestore("s1", s.backup()+" --yes", "with s1 as its only metadata server", "start")
+
+	s.expectRefusal("1 clone will no longer expire: /job", "cluster", "accept-access")
+	s.run("cluster", "accept-access", "--yes")
+
+	const allow = "localsnap cluster address allow 192.0.2.20 --as ann"
+	s.expectRefusal(allow, "doctor", s.noRoles)
+	s.run("cluster", "address", "remove")
+	if s.advises(allow) {
+		t.Error("doctor still names the address after its removal")
+	}
+}
+
+// applyToBackup changes a backup. Only installed nodes could set an address in the cluster itself.
+func applyToBackup(t *testing.T, path string, commands ...fsm.Command) {
+	t.Helper()
+	check := func(err error) {
+		if err != nil {
+			t.Fatal(err)
+		}
+	}
+	saved, err := os.ReadFile(path)
+	check(err)
+	content, err := fsm.Unpack(bytes.NewReader(saved))
+	check(err)
+	state, err := fsm.OpenBackup(path, content)
+	check(err)
+	defer state.Discard()
+
+	for _, c := range commands {
+		check(state.Apply([]fsm.LogEntry{{Index: state.Applied() + 1, Data: fsm.Encode(c)}})[0].Err)
+	}
+
+	var changed bytes.Buffer
+	check(state.Backup(&changed))
+	check(os.WriteFile(path, changed.Bytes(), 0o600))
 }
 
 func TestNodeRestoreChecksTheMachine(t *testing.T) {
