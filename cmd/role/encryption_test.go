@@ -1,7 +1,9 @@
 package role
 
 import (
+	"encoding/binary"
 	"errors"
+	"fmt"
 	"maps"
 	"slices"
 	"strings"
@@ -182,5 +184,40 @@ func TestWritersKeepTheHeader(t *testing.T) {
 		v.writeAs(client.Restoring, "/v", luksHeader, true)
 		v.setEncrypted("/v", false)
 		v.write("/v", 0)
+	})
+}
+
+// A partitioner keeps the first 440 bytes of a disk as boot code, and so the first magic.
+func TestPartitionersKeepTheHeaders(t *testing.T) {
+	virtual(t, func(t *testing.T) {
+		v := startViews(t, 0)
+		for _, size := range []uint64{16 << 10, 4 << 20} {
+			headers := make([]byte, size+chunk.BlockSize)
+			copy(headers, binary.BigEndian.AppendUint64([]byte("LUKS\xba\xbe\x00\x02"), size))
+			copy(headers[size:], "SKUL\xba\xbe")
+			first, second := headers[:chunk.BlockSize], headers[size:]
+
+			path := fmt.Sprint("/v", size)
+			v.createEncrypted(path)
+			v.writeAs(client.Formatting, path, headers, true)
+			disk, err := v.session.Attach(v.ctx, wire.Open{Path: path})
+			v.must(err, "open %s", path)
+
+			for name, err := range map[string]error{
+				"an MBR":          disk.WriteAt(v.ctx, slices.Concat(first[:510], []byte{0x55, 0xaa}), 0),
+				"a GPT's entries": disk.WriteAt(v.ctx, make([]byte, size), 1024),
+				"a byte":          disk.WriteAt(v.ctx, []byte{1}, size+5),
+				"a trim":          disk.Discard(v.ctx, chunk.BlockSize, disk.Size()-chunk.BlockSize),
+			} {
+				if !errors.Is(err, volume.ErrRemovesHeader) {
+					t.Errorf("%s: %s returned %v", path, name, err)
+				}
+			}
+
+			v.must(disk.WriteAt(v.ctx, headers, 0), "restore the headers")
+			v.must(disk.WriteAt(v.ctx, slices.Concat(second[:512], block(2)[512:]), size), "update the second header")
+			v.must(disk.WriteAt(v.ctx, block(3), 32<<10), "write a key slot where another layout has its second header")
+			v.must(disk.Close(v.ctx), "close %s", path)
+		}
 	})
 }
