@@ -59,11 +59,12 @@ type volumeImport struct {
 	File string `arg:"" help:"Image file or block device, or - for standard input. It may be compressed, or an OVA or tar archive of one disk."`
 	Path string `arg:"" help:"Path of the new volume. The parent directory must exist."`
 
-	Format        image.Format   `placeholder:"FORMAT" help:"Format of the image: raw, qcow2, vmdk, vhd or vhdx. With raw, a file is unpacked only if its name and its first bytes both say that it is packed, and a pipe is copied unchanged. Default: detected from the content."`
-	AllowExternal bool           `help:"Follow the image's references to backing files and external data files. Use this only for an image that you trust."`
-	Pool          string         `aliases:"poolset" placeholder:"NAME" help:"Pool that stores the data. Default: the default pool."`
-	Exact         bool           `help:"Round the size up only to a multiple of 4 KiB, and to at least 64 KiB."`
-	Size          bytesize.Bytes `placeholder:"SIZE" help:"Size of the volume, which must hold the image. Implies --exact, and makes that faster for a pipe or a compressed image."`
+	Format         image.Format   `placeholder:"FORMAT" help:"Format of the image: raw, qcow2, vmdk, vhd or vhdx. With raw, a file is unpacked only if its name and its first bytes both say that it is packed, and a pipe is copied unchanged. Default: detected from the content."`
+	AllowExternal  bool           `help:"Follow the image's references to backing files and external data files. Use this only for an image that you trust."`
+	AllowTruncated bool           `help:"Accept a raw image that is shorter than its partition table or file system says."`
+	Pool           string         `aliases:"poolset" placeholder:"NAME" help:"Pool that stores the data. Default: the default pool."`
+	Exact          bool           `help:"Round the size up only to a multiple of 4 KiB, and to at least 64 KiB."`
+	Size           bytesize.Bytes `placeholder:"SIZE" help:"Size of the volume, which must hold the image. Implies --exact, and makes that faster for a pipe or a compressed image."`
 }
 
 func (*volumeImport) Help() string {
@@ -87,7 +88,7 @@ func (c *volumeImport) Run(ctx context.Context, a *access) error {
 	if c.Size != 0 {
 		limit = min(limit, int64(c.Size.Volume(true)))
 	}
-	in, err := image.Open(ctx, c.File, c.Format, c.AllowExternal, limit)
+	in, err := image.Open(ctx, c.File, image.Options{Format: c.Format, Limit: limit, AllowExternal: c.AllowExternal, AllowTruncated: c.AllowTruncated})
 	if errors.Is(err, image.ErrTooLarge) && c.Size != 0 {
 		return errImageTooLarge
 	}

@@ -8,7 +8,8 @@ import (
 )
 
 // Any bytes can be copied as a raw image, also an error reply, a foreign container or half a disk. So unless the
-// caller has named the format, an import needs evidence that its input is a whole disk.
+// caller has named the format, an import needs evidence that its input is a disk. Naming the format says nothing about
+// the length, because a pipe can break at any time.
 
 // refuse returns the error for a problem that --format raw overrides. The problem's text follows the image's name.
 func (in *Input) refuse(problem error) error {
@@ -71,10 +72,10 @@ func (in *Input) checkEnd(hasFooter bool) error {
 		return nil
 	}
 
-	problem := fmt.Errorf("is incomplete: its %s spans %d bytes, but it ends after %d", found.name, found.size, in.Size)
-	if in.given == Raw {
-		in.note(fmt.Sprint(in.name, " ", problem))
+	problem := fmt.Sprintf("%s is incomplete: its %s spans %d bytes, but it ends after %d", in.name, found.name, found.size, in.Size)
+	if in.allowTruncated {
+		in.note(problem)
 		return nil
 	}
-	return in.refuse(fmt.Errorf("%w. Download or copy it again", problem))
+	return fmt.Errorf("%s. Download or copy it again; to import only this part, use --allow-truncated", problem)
 }

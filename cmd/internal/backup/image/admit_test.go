@@ -30,7 +30,7 @@ func (w workshop) wantRefusal(t *testing.T, name string, texts ...string) {
 // wantDisk checks that a file imports as disk.raw, and returns the notes.
 func (w workshop) wantDisk(t *testing.T, name string, format Format) string {
 	t.Helper()
-	in, err := Open(t.Context(), filepath.Join(w.dir, name), format, false, MaxSize)
+	in, err := Open(t.Context(), filepath.Join(w.dir, name), Options{Format: format})
 	check(t, err)
 	defer in.Close()
 	to := newVolume(t, blockSize+in.Size)
@@ -64,7 +64,7 @@ func TestNoDiskIsRefused(t *testing.T) {
 	} {
 		w.run(t, put+c.script)
 		w.wantRefusal(t, c.name, c.want, "--format raw")
-		in, err := Open(t.Context(), filepath.Join(w.dir, c.name), Raw, false, MaxSize)
+		in, err := Open(t.Context(), filepath.Join(w.dir, c.name), Options{Format: Raw})
 		check(t, err)
 		in.Close()
 	}
@@ -86,7 +86,7 @@ func TestPackedRawDisk(t *testing.T) {
 		w.wantDisk(t, name, Raw)
 	}
 
-	if _, err := Open(t.Context(), filepath.Join(w.dir, "disk.raw.lz4"), Raw, false, MaxSize); err == nil || !strings.Contains(err.Error(), "lz4 -d") {
+	if _, err := Open(t.Context(), filepath.Join(w.dir, "disk.raw.lz4"), Options{Format: Raw}); err == nil || !strings.Contains(err.Error(), "lz4 -d") {
 		t.Errorf("an unsupported compression: %v", err)
 	}
 
@@ -94,7 +94,7 @@ func TestPackedRawDisk(t *testing.T) {
 	w.disk, err = os.ReadFile(filepath.Join(w.dir, "disk.raw.gz"))
 	check(t, err)
 	for _, name := range []string{"pipe.gz", "guest.raw", "guest.raw.gz"} {
-		in, err := Open(t.Context(), filepath.Join(w.dir, name), Raw, false, MaxSize)
+		in, err := Open(t.Context(), filepath.Join(w.dir, name), Options{Format: Raw})
 		check(t, err)
 		defer in.Close()
 		if !bytes.HasPrefix(w.disk, in.header) {
@@ -126,14 +126,26 @@ func TestTruncatedRawDisk(t *testing.T) {
 				}
 			}
 			for _, name := range []string{"cut.img", "cut.img.gz", "cut"} {
-				w.wantRefusal(t, name, "is incomplete", "--format raw")
+				w.wantRefusal(t, name, "is incomplete", "--allow-truncated")
 			}
 
-			in, err := Open(t.Context(), filepath.Join(w.dir, "cut.img"), Raw, false, MaxSize)
+			w.run(t, pipe+"pipe rawpipe cut.img")
+			for _, name := range []string{"cut.img", "cut.img.gz", "rawpipe"} {
+				in, err := Open(t.Context(), filepath.Join(w.dir, name), Options{Format: Raw})
+				if err == nil {
+					err = in.CopyTo(t.Context(), newVolume(t, blockSize+in.Size), new(Progress))
+					in.Close()
+				}
+				if err == nil || !strings.Contains(err.Error(), "is incomplete") {
+					t.Errorf("%s with the format raw: %v", name, err)
+				}
+			}
+
+			in, err := Open(t.Context(), filepath.Join(w.dir, "cut.img"), Options{AllowTruncated: true})
 			check(t, err)
 			defer in.Close()
 			if notes := in.Notes(); len(notes) != 1 || !strings.Contains(notes[0], "is incomplete") {
-				t.Errorf("with the format raw, the notes are %q", notes)
+				t.Errorf("with AllowTruncated, the notes are %q", notes)
 			}
 		})
 	}

@@ -113,7 +113,7 @@ func TestRoundTrip(t *testing.T) {
 			from, want := sample(t, size)
 			name := filepath.Join(t.TempDir(), `-a: "b",c.`+string(format)) // special to qemu-img
 			check(t, export(t, from, name, FormatOf(name)))
-			in, err := Open(t.Context(), name, "", false, MaxSize)
+			in, err := Open(t.Context(), name, Options{})
 			check(t, err)
 			defer in.Close()
 			if (in.qemu == nil) != (format == Raw) || in.Size != int64(size) {
@@ -186,10 +186,10 @@ func TestExternalReferences(t *testing.T) {
 				cmd.Dir = dir
 				check(t, cmd.Run())
 			}
-			if _, err := Open(t.Context(), filepath.Join(dir, "image"), "", false, MaxSize); !errors.Is(err, ErrExternal) {
+			if _, err := Open(t.Context(), filepath.Join(dir, "image"), Options{}); !errors.Is(err, ErrExternal) {
 				t.Errorf("got %v, want ErrExternal", err)
 			}
-			in, err := Open(t.Context(), filepath.Join(dir, "image"), "", true, MaxSize)
+			in, err := Open(t.Context(), filepath.Join(dir, "image"), Options{AllowExternal: true})
 			check(t, err)
 			in.Close()
 		})
@@ -211,10 +211,10 @@ func TestBadInput(t *testing.T) {
 		"is empty": "", "lz4 -d": "\x04\x22\x4d\x18...", "qemu-img info": "QFI\xfb", "is incomplete or corrupt": string(qcow2[:len(qcow2)-128<<10]),
 	} {
 		check(t, os.WriteFile(name, []byte(content), 0o600))
-		if _, err := Open(t.Context(), name, "", false, MaxSize); err == nil || !strings.Contains(err.Error(), want) {
+		if _, err := Open(t.Context(), name, Options{}); err == nil || !strings.Contains(err.Error(), want) {
 			t.Errorf("got %v, want %q", err, want)
 		}
-		if in, err := Open(t.Context(), name, Raw, false, MaxSize); err == nil {
+		if in, err := Open(t.Context(), name, Options{Format: Raw}); err == nil {
 			in.Close()
 		} else if content != "" {
 			t.Errorf("as a raw image: %v", err)
@@ -256,7 +256,7 @@ func TestDataSize(t *testing.T) {
 	qcow2 := raw + ".qcow2"
 	check(t, exec.Command("qemu-img", "convert", "-O", "qcow2", raw, qcow2).Run())
 	for _, name := range []string{raw, qcow2} {
-		in, err := Open(ctx, name, "", false, MaxSize)
+		in, err := Open(ctx, name, Options{})
 		check(t, err)
 		defer in.Close()
 		estimate, err := in.DataSize(ctx, false)
@@ -283,7 +283,7 @@ func TestImageIsMappedOnce(t *testing.T) {
 
 	for name, want := range map[string]struct{ maps, bytes int }{"base.qcow2": {1, 64 << 10}, "top.qcow2": {3, 128 << 10}} {
 		check(t, os.WriteFile(log, nil, 0o600))
-		in, err := Open(t.Context(), filepath.Join(w.dir, name), "", true, MaxSize)
+		in, err := Open(t.Context(), filepath.Join(w.dir, name), Options{AllowExternal: true})
 		check(t, err)
 		defer in.Close()
 		size, err := in.DataSize(t.Context(), false)

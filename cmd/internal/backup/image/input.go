@@ -34,6 +34,8 @@ type Input struct {
 	limit  int64  // of Size
 	header []byte // the first probeSize bytes of the unpacked image
 
+	allowTruncated bool // see Options
+
 	stream io.Reader          // set if the file is packed or not seekable
 	qemu   *qemuImage         // set if the file is not a stream, and its format is not Raw
 	stop   context.CancelFunc // ends the unpackers
@@ -70,14 +72,23 @@ var ErrExternal = errors.New("refers to another file")
 // useRaw ends the errors for which the detection of the format may be to blame.
 const useRaw = "; to copy it unchanged, use --format raw"
 
-// Open opens the image in a file, block device or pipe. The name "-" means standard input. If format
-// is empty, it is detected from the content. A packed file is unpacked, but with Raw only if its name says so too. Unless
-// allowExternal is set, Open returns ErrExternal for an image that is not self-contained. It returns ErrTooLarge
-// for one that declares a disk of more than limit bytes.
+// Options say how to read an image.
+type Options struct {
+	// Format is detected from the content if it is empty. A packed file is unpacked, but with Raw only if its name says so too.
+	Format Format
+	// Limit is the size in bytes of the largest disk that an image may declare, or 0 for MaxSize. See ErrTooLarge.
+	Limit int64
+	// AllowExternal accepts an image that is not self-contained. See ErrExternal.
+	AllowExternal bool
+	// AllowTruncated accepts a raw image that is shorter than its partition table or file system.
+	AllowTruncated bool
+}
+
+// Open opens the image in a file, block device or pipe. The name "-" means standard input.
 //
 // Open checks an image file. A stream is checked by CopyTo.
-func Open(ctx context.Context, name string, format Format, allowExternal bool, limit int64) (_ *Input, err error) {
-	in := &Input{name: name, file: os.Stdin, given: format, format: format, limit: limit}
+func Open(ctx context.Context, name string, o Options) (_ *Input, err error) {
+	in := &Input{name: name, file: os.Stdin, given: o.Format, format: o.Format, limit: cmp.Or(o.Limit, MaxSize), allowTruncated: o.AllowTruncated}
 	if name == "-" {
 		in.name = "standard input"
 	} else if in.file, err = os.Open(name); err != nil {
@@ -99,7 +110,7 @@ func Open(ctx context.Context, name string, format Format, allowExternal bool, l
 	if err := in.unpack(ctx); err != nil {
 		return nil, err
 	}
-	if err := checkSize(in.name, declaredSize(in.format, in.header), limit); err != nil {
+	if err := checkSize(in.name, declaredSize(in.format, in.header), in.limit); err != nil {
 		return nil, err
 	}
 
@@ -109,7 +120,7 @@ func Open(ctx context.Context, name string, format Format, allowExternal bool, l
 	}
 	in.stream = nil
 	if in.format != Raw {
-		return in, in.inspect(ctx, name, allowExternal)
+		return in, in.inspect(ctx, name, o.AllowExternal)
 	}
 	return in, in.openRawFile()
 }

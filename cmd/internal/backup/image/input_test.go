@@ -49,7 +49,7 @@ func (w workshop) run(t *testing.T, script string) {
 // load imports a file, and returns the content of the volume.
 func (w workshop) load(t *testing.T, name string) ([]byte, error) {
 	t.Helper()
-	in, err := Open(t.Context(), filepath.Join(w.dir, name), "", true, MaxSize)
+	in, err := Open(t.Context(), filepath.Join(w.dir, name), Options{AllowExternal: true})
 	if err != nil {
 		return nil, err
 	}
@@ -146,7 +146,7 @@ func TestInterruptedStream(t *testing.T) {
 	defer cancel()
 	done := make(chan error, 1)
 	go func() {
-		in, err := Open(ctx, pipe.Name(), "", false, MaxSize)
+		in, err := Open(ctx, pipe.Name(), Options{})
 		if err == nil {
 			err = in.CopyTo(ctx, to, new(Progress))
 			in.Close()
