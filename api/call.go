@@ -5,8 +5,6 @@ import (
 	"io"
 	"net/http"
 	"net/url"
-	"slices"
-	"strings"
 	"time"
 
 	"github.com/localsnap/localsnap/api/internal/actions"
@@ -45,10 +43,4 @@ func queryOf(r *http.Request) string {
 		return r.URL.RawQuery + "&" + more
 	}
 	return r.URL.RawQuery
-}
-
-// joinWarnings returns the value of a reply's field Warnings. It omits empty warnings.
-func joinWarnings(warnings ...string) string {
-	given := slices.DeleteFunc(warnings, func(warning string) bool { return warning == "" })
-	return strings.Join(given, "; ")
 }

@@ -238,7 +238,7 @@ func TestBodiesAreLimited(t *testing.T) {
 	m.lead(made)
 	h := (&Server{Metadata: m}).Handler()
 	for size, want := range map[int]client.Code{maxBody: client.OK, maxBody + 1: client.BadRequest} {
-		r := httptest.NewRequest(http.MethodPost, makeDir, strings.NewReader(strings.Repeat("x", size)))
+		r := httptest.NewRequest(http.MethodPost, curveChange, strings.NewReader(strings.Repeat("x", size)))
 		expect(t, body(t, do(h, r)), want, "")
 	}
 }

@@ -1,8 +1,10 @@
 package api
 
 import (
+	"cmp"
 	"context"
 	"fmt"
+	"io"
 	"net/http"
 	"net/url"
 	"strings"
@@ -24,17 +26,16 @@ const headerWarnings = "Localsnap-Warnings"
 type curveCall struct {
 	http     *http.Request
 	named    string // the action that the path names, if any
+	hasBody  bool
 	warnings string // about the request's encoding
 }
 
 // serveCurve handles a request that names its action in the query.
 func (s *service) serveCurve(w http.ResponseWriter, r *http.Request, _ httprouter.Params) {
 	query := queryOf(r)
-	warnings := joinWarnings(warnOfBody(r), warnOfPlus(query, arguments.FormEncoded(query)))
-	if passed := r.Header.Get(headerWarnings); passed != "" {
-		warnings = passed
-	}
-	s.serve(w, r, &curveCall{http: r, warnings: warnings})
+	c := &curveCall{http: r, hasBody: hasBody(w, r)}
+	c.warnings = cmp.Or(r.Header.Get(headerWarnings), actions.JoinWarnings(c.warnOfBody(), warnOfPlus(query, arguments.FormEncoded(query))))
+	s.serve(w, r, c)
 }
 
 // serveAction handles a request that names its action in the path. It moves that name into the query, so that
@@ -43,15 +44,17 @@ func (s *service) serveAction(w http.ResponseWriter, r *http.Request, route http
 	action, given := route.ByName("action"), r.URL.RawQuery
 
 	// Here "+" is always a space, because generated clients use form encoding. Other clients may not expect that.
-	warnings := warnOfBody(r)
+	var ofPlus string
 	if arguments.Handwritten(given) {
-		warnings = joinWarnings(warnings, warnOfPlus(given, true))
+		ofPlus = warnOfPlus(given, true)
 	}
 	given = strings.ReplaceAll(given, "+", "%20")
 
 	r = r.Clone(r.Context())
 	r.URL.RawQuery = "Action=" + url.QueryEscape(action) + "&Version=" + currentVersion + "&" + numberLists(action, given)
-	s.serve(w, r, &curveCall{http: r, named: action, warnings: warnings})
+	c := &curveCall{http: r, named: action, hasBody: hasBody(w, r)}
+	c.warnings = actions.JoinWarnings(c.warnOfBody(), ofPlus)
+	s.serve(w, r, c)
 }
 
 // numberLists rewrites the lists of generated clients, NAME=a&NAME=b, as NAME.1=a&NAME.2=b. It leaves a list alone
@@ -78,11 +81,27 @@ func numberLists(action, query string) string {
 	return query
 }
 
-func warnOfBody(r *http.Request) string {
-	if r.ContentLength == 0 {
+// hasBody reports whether the body of r is not empty. A chunked body declares no length, so hasBody reads its first
+// byte. A body that does not arrive in time counts as not empty.
+func hasBody(w http.ResponseWriter, r *http.Request) bool {
+	if r.ContentLength >= 0 {
+		return r.ContentLength > 0
+	}
+
+	connection := http.NewResponseController(w)
+	_ = connection.SetReadDeadline(time.Now().Add(slack)) // a request within this process has no connection
+	defer connection.SetReadDeadline(time.Time{})
+	_, err := io.ReadFull(r.Body, make([]byte, 1))
+	return err != io.EOF
+}
+
+const bodyAdvice = "this path reads only the query, so send a form or JSON to /api/ACTION"
+
+func (c *curveCall) warnOfBody() string {
+	if !c.hasBody {
 		return ""
 	}
-	return "ignored body: this path reads only the query, so send a form or JSON to /api/ACTION"
+	return "ignored body: " + bodyAdvice
 }
 
 // warnOfPlus names the parameters whose values contain a "+", or returns "".
@@ -110,7 +129,11 @@ func (c *curveCall) decode(now time.Time) (actions.Request, error) {
 	}
 
 	r, err := actions.ParseCurve(arguments.ParseCurve(query), now)
-	r.Warnings = joinWarnings(r.Warnings, c.warnings)
+	if known := r.Action.Name != ""; known && c.hasBody && r.Action.IsStrict() {
+		return r, apierror.New(client.BadRequest, "%s takes no body: %s", r.Action.Name, bodyAdvice)
+	}
+
+	r.Warnings = actions.JoinWarnings(r.Warnings, c.warnings)
 	if err != nil {
 		return r, err
 	}

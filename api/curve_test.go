@@ -40,6 +40,29 @@ func TestCurveWarnings(t *testing.T) {
 	}
 }
 
+// SetQuota without limits removes them, so it must not lose a limit in its body.
+func TestOwnChangesRefuseABody(t *testing.T) {
+	t.Parallel()
+	h := followerOf(t, newLeaderHandler(t))
+	for _, c := range []struct {
+		target, body string
+		chunked      bool
+		status       int
+		want         string
+	}{
+		{"?Version=1&Action=SetQuota&For=bob", "Size=20", false, 400, "takes no body"},
+		{"/SetQuota?For=bob", "Size=20", true, 400, "takes no body"},
+		{"/SetQuota?For=bob&Size=20", "", true, 200, succeeds},
+		{"/CreateFile?User=ann&File=/v&Size=1", "{}", false, 200, "ignored body"},
+	} {
+		r := httptest.NewRequest(http.MethodPost, servicePath+c.target, strings.NewReader(c.body))
+		if c.chunked {
+			r.ContentLength = -1
+		}
+		expectStatus(t, h, r, c.status, c.want)
+	}
+}
+
 func TestListsOfGeneratedClients(t *testing.T) {
 	t.Parallel()
 	h := followerOf(t, newLeaderHandler(t))

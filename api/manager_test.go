@@ -92,7 +92,12 @@ func TestManagerCannotHideBehindUser(t *testing.T) {
 			continue
 		}
 		for _, victim := range []string{"ann", "cloud", fsm.Root} {
-			query := fmt.Sprintf("%s&User=t-a&For=t-a&For=%s&Size=1&Admin=1&Client=10.0.0.1&Hash=%s", action.Name, victim, hashOfSecret("new"))
+			query := fmt.Sprintf("%s&User=t-a&For=t-a&For=%s", action.Name, victim)
+			for name, value := range map[string]string{"Size": "1", "Admin": "1", "Client": "10.0.0.1", "Hash": hashOfSecret("new")} {
+				if _, takes := action.Shapes[name]; takes {
+					query += "&" + name + "=" + value
+				}
+			}
 			w.expect("cloud", query, forbidden)
 		}
 	}
@@ -312,4 +317,31 @@ func TestManagerOpensOnlyItsOwnData(t *testing.T) {
 			t.Errorf("the stream acts as %v", got)
 		}
 	})
+}
+
+func TestShortenedExpiryIsReported(t *testing.T) {
+	w := newManagerWorld(t)
+	const shortened = "the new token expires with your own"
+	w.expect("cloud", "CreateToken&For=t-a&Seconds=3601&Hash="+hashOfSecret("long"), shortened)
+	w.expect("cloud", "CreateToken&For=t-a&Hash="+hashOfSecret("unlimited"), shortened)
+	if reply := w.expect("cloud", "CreateToken&For=t-a&Seconds=3600&Hash="+hashOfSecret("equal"), succeeds); strings.Contains(reply, "Warnings") {
+		t.Errorf("a token with the requested lifetime: %s", reply)
+	}
+
+	w.expect("boss", "CreateToken&For=deputy&Admin=1&Seconds=60&Hash="+hashOfSecret("deputy"), succeeds)
+	w.expect("deputy", "CreateLogin&For=ann&Hash="+hashOfSecret("link"), shortened)
+}
+
+// A disk fails at once only for a deleted user. After any other refusal, it waits for a new token.
+func TestRefusalNamesADeletedUser(t *testing.T) {
+	w := newManagerWorld(t)
+	w.expect("cloud", "CreateToken&For=t-a&Hash="+hashOfSecret("tenant"), succeeds)
+	w.expect("boss", "DisableUser&For=t-a", succeeds)
+	if reply := w.expect("tenant", "GetReservations&User=t-a", forbidden); strings.Contains(reply, "DeletedUser") {
+		t.Errorf("a disabled user counts as deleted: %s", reply)
+	}
+
+	w.expect("boss", "DeleteUser&For=t-a", succeeds)
+	w.expect("tenant", "GetReservations&User=t-a", `"DeletedUser":"t-a"`)
+	w.expect("cloud", "DeleteReservation&User=t-a&UUID=26ffe85b-55e8-46c4-8823-0104fcf9b362", `"DeletedUser":"t-a"`)
 }

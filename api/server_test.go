@@ -340,13 +340,16 @@ func TestReadyWhileALeaderIsElected(t *testing.T) {
 	}
 }
 
+// curveChange is a request of Curve's documents, which ignores a body.
+const curveChange = servicePath + "?Action=Flatten&Version=1.5&User=ann&File=/v"
+
 func TestAnyMethod(t *testing.T) {
 	t.Parallel()
 	m := &member{}
 	m.lead(made)
 	h := (&Server{Metadata: m}).Handler()
 	for _, method := range methods {
-		r := httptest.NewRequest(method, makeDir, strings.NewReader("Action=DeleteFile&a body is=ignored"))
+		r := httptest.NewRequest(method, curveChange, strings.NewReader("Action=DeleteFile&a body is=ignored"))
 		expect(t, body(t, do(h, r)), client.OK, "")
 	}
 	for _, path := range []string{"/SnapshotCloneService/", "//SnapshotCloneService", "//SnapshotCloneService//"} {

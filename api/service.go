@@ -257,9 +257,9 @@ func (s *service) answer(w http.ResponseWriter, status int, id, warnings string,
 			s.metrics.outdated.Inc()
 			w.Header().Set(headerOutdated, "true")
 		}
-		reply = &client.Reply{Code: failure.Code, Detail: failure.Detail, Repeated: failure.Repeated, Suspended: failure.Suspended}
+		reply = &client.Reply{Code: failure.Code, Detail: failure.Detail, Repeated: failure.Repeated, Suspended: failure.Suspended, DeletedUser: failure.DeletedUser}
 	}
-	reply.Head().Warnings = joinWarnings(warnings, reply.Head().Warnings)
+	reply.Head().Warnings = actions.JoinWarnings(warnings, reply.Head().Warnings)
 	s.write(w, status, id, reply)
 	return reply.Head().Code
 }

@@ -64,6 +64,8 @@ type SaveDraft struct {
 
 	// Uploaded declares that the cluster has all of the job's writes. A draft with LocalWrites requires it.
 	Uploaded bool `json:",omitempty" since:"14,drop"`
+
+	Untrimmed bool `json:",omitempty" since:"18,refuse"` // the draft may have the content of deleted files, so its image must have no guests
 }
 
 // RenewReservation sets the time at which a draft expires, or the disposable clone to which a reservation belongs.
@@ -275,6 +277,10 @@ func (c SaveDraft) apply(s *State) (any, error) {
 	if r.Draft.With != "" {
 		share = ShareSnapshot{With: strings.Split(r.Draft.With, "\n")}.addTo(Snapshot{User: v.User})
 	}
+	if c.Untrimmed && !share.IsZero() {
+		return nil, refuse(BadStatus, "the draft of %s was not trimmed, so the guests of its image could read deleted files: repeat the job", v.Path)
+	}
+
 	v.Image.Doubtful = false
 	keep := s.decideKeep(&v, r.Draft)
 	image := s.addImage(v, Snapshot{UUID: id, Time: c.Time, FromDraft: true, Share: share})

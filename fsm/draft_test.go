@@ -138,6 +138,24 @@ func TestSaveKeepsTheGuests(t *testing.T) {
 	}
 }
 
+func TestUntrimmedDraftGetsNoGuests(t *testing.T) {
+	s := newJobScene(t)
+	untrimmed := func(begin BeginDraft) SaveDraft {
+		s.do(begin)
+		s.do(Detach{Attachment: s.do(Claim{Reservation: begin.UUID}).(Grant).Attachment.ID})
+		return SaveDraft{User: "ann", Draft: begin.UUID, Untrimmed: true}
+	}
+	s.do(untrimmed(newDraft()))
+
+	named := newDraft()
+	named.With = []string{"web"}
+	s.refuses(untrimmed(named), BadStatus)
+	s.do(SaveDraft{User: "ann", Draft: named.UUID})
+
+	inheriting := newDraft()
+	s.refuses(untrimmed(inheriting), BadStatus)
+}
+
 func TestDraftChecksWhatCouldFailItsSave(t *testing.T) {
 	s := newJobScene(t)
 	s.save(newDraft())

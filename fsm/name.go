@@ -24,8 +24,19 @@ func CheckNewPath(path string) error {
 // CheckNewSnapshot validates the name of a new snapshot.
 func CheckNewSnapshot(name string) error { return cmp.Or(checkSnapshot(name), checkVisible(name)) }
 
-// CheckNewUser validates the name of a new user.
-func CheckNewUser(name string) error { return cmp.Or(checkUser(name), checkVisible(name)) }
+// CheckNewUser validates the name of a new user or guest.
+func CheckNewUser(name string) error {
+	return cmp.Or(checkUser(name), checkVisible(name), CheckNoPattern(name))
+}
+
+// CheckNoPattern rejects a name that looks like the pattern of a manager's tenants. A quota or a share for that name
+// would apply to none of the tenants.
+func CheckNoPattern(user string) error {
+	if strings.HasSuffix(user, "*") {
+		return refuse(InvalidArgument, "%.64q is a pattern, but this request takes a user's name, which cannot end in *: name each user", user)
+	}
+	return nil
+}
 
 // CheckNewName validates any other new name, such as that of a host, zone, device or hold owner.
 func CheckNewName(name string) error { return cmp.Or(checkName(name), checkVisible(name)) }

@@ -290,3 +290,19 @@ func TestUserDeletionReadsOnlyItsTokens(t *testing.T) {
 		t.Errorf("the user has %d tokens until its purge, and another has %d", own, other)
 	}
 }
+
+func TestKeptDirectoryGoesToTheOwnerAbove(t *testing.T) {
+	s := newUserScene(t)
+	s.do(
+		CreateDir{User: "cloud", Path: "/cloud"}, CreateDir{User: "cloud", Path: "/cloud/eve", Owner: "eve"}, CreateDir{User: "eve", Path: "/cloud/eve/disks"},
+		CreateVolume{User: Root, Path: "/cloud/eve/disks/spared", Size: gib}, DeleteUser{User: "eve"})
+	for range 9 {
+		s.do(AdvanceUserDeletion{User: "eve", Clock: sceneRecycleTime + 1})
+	}
+
+	for _, path := range []string{"/cloud/eve", "/cloud/eve/disks"} {
+		if kept, err := s.State().directory(path); err != nil || kept.User != "cloud" {
+			t.Errorf("%s: %+v, %v", path, kept, err)
+		}
+	}
+}

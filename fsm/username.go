@@ -67,6 +67,20 @@ func (s *State) WarnOfUnknown(users ...string) string {
 		quoteUsers(unknown), english.PluralWord(len(unknown), "has", "have"))
 }
 
+// HasUser reports whether the state has any record of a user, also as a guest.
+func (s *State) HasUser(user string) bool {
+	if checkUser(user) != nil {
+		return false
+	}
+
+	isGuest := false
+	s.scan(byShare, text(user), "", func(_, _ []byte) bool {
+		isGuest = true
+		return false
+	})
+	return isGuest || s.isKnown(user) || s.Disabled(user)
+}
+
 func (s *State) isKnown(user string) bool {
 	return s.hasQuota(user) || s.ownsFile(user) || len(s.TokensOf(user)) > 0
 }

@@ -286,12 +286,16 @@ func (d *deletionStep) flattenForeignClones(v Volume) {
 	}
 }
 
-// releaseDirectory removes dir once the user has nothing below it. If files of other users remain, it gives dir to Root.
+// releaseDirectory removes dir once the user has nothing below it. If files of other users remain, it gives dir to another user.
 // It continues with the user's directories above, so that the number of passes does not grow with their depth.
 func (d *deletionStep) releaseDirectory(dir Directory) {
+	var heir string // the same for all those directories
 	for d.budget.spend(1); dir.User == d.user && !d.ownsBelow(dir.Path); d.budget.spend(1) {
 		if d.atomically(func() error { return dir.delete(d.State) }) != nil {
-			dir.User = Root
+			if heir == "" {
+				heir = d.heirOf(dir)
+			}
+			dir.User = heir
 			put(d.State, dir)
 		}
 		d.Progressed = true
@@ -300,6 +304,21 @@ func (d *deletionStep) releaseDirectory(dir Directory) {
 		dir, err = d.parent(dir.Path)
 		mustExist(err)
 	}
+}
+
+// heirOf returns the next owner of a directory that must stay. From format 18 on, that is the owner of the nearest
+// directory above that belongs to another user. A manager can thus use its tenant's path again.
+func (d *deletionStep) heirOf(dir Directory) string {
+	if d.Format() < 18 {
+		return Root
+	}
+
+	for dir.User == d.user { // the top directory belongs to Root, which is never deleted
+		var err error
+		dir, err = d.parent(dir.Path)
+		mustExist(err)
+	}
+	return dir.User
 }
 
 // ownsBelow reports whether the user has a file in a directory, or in one below it.

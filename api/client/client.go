@@ -383,10 +383,15 @@ func (c *Client) warn(warnings string) {
 func (c *Client) doAndWarn(ctx context.Context, action string, request any) error {
 	var reply Reply
 	err := c.do(ctx, action, request, &reply)
-	if err == nil && reply.Warnings != "" && c.Warn != nil {
-		c.Warn(reply.Warnings)
-	}
+	c.warnOfAll(reply.Warnings, err)
 	return err
+}
+
+// warnOfAll passes the warnings of a call to Warn, unless the call has failed.
+func (c *Client) warnOfAll(warnings string, err error) {
+	if err == nil && warnings != "" && c.Warn != nil {
+		c.Warn(warnings)
+	}
 }
 
 // certificateRejected reports whether either end of a TLS connection rejected the other's
@@ -470,7 +475,7 @@ func (c *Client) parse(server string, status int, body []byte, reply headed) err
 	if head.Code == OK {
 		return nil
 	}
-	refused := &Error{head.Code, head.Message, head.Detail, head.RequestID, head.Repeated, head.Suspended}
+	refused := &Error{head.Code, head.Message, head.Detail, head.RequestID, head.Repeated, head.Suspended, head.DeletedUser}
 	if givesUp := head.Suspended && c.FailIfSuspended; head.Code == Stopped && !givesUp {
 		return &retryable{refused}
 	}

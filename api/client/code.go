@@ -110,6 +110,8 @@ type Error struct {
 	RequestID string // identifies the request in the servers' logs
 	Repeated  bool   // see [IsRepeat]
 	Suspended bool   // see [IsSuspended]
+
+	DeletedUser string // see [DeletedUser]
 }
 
 func (e *Error) Error() string {
@@ -132,6 +134,15 @@ func Refused(err error, code Code) bool {
 func IsRepeat(err error) bool {
 	refusal, refused := errors.AsType[*Error](err)
 	return refused && refusal.Repeated
+}
+
+// DeletedUser returns the user whose deletion has caused the refusal err, or "". That user is the caller, or the tenant
+// for which the caller acts. Its reservations have ended, even if an administrator undoes the deletion.
+func DeletedUser(err error) string {
+	if refusal, refused := errors.AsType[*Error](err); refused {
+		return refusal.DeletedUser
+	}
+	return ""
 }
 
 // IsFinalRefusal reports whether err is or wraps the cluster's decision against a request, which therefore had no effect.

@@ -90,6 +90,9 @@ type SaveDraftRequest struct {
 
 	// Uploaded declares that the job has written and flushed all of its local writes. A draft with LocalWrites needs it.
 	Uploaded bool `query:"omitzero"`
+
+	// Untrimmed declares that the draft may have the content of deleted files. The save then fails if the image would have guests.
+	Untrimmed bool `query:"omitzero" since:"18"`
 }
 
 // RenewReservation postpones the expiry of a draft, or of the disposable clone that a reservation is for. It fails

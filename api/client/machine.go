@@ -5,7 +5,7 @@ import "context"
 // CreateJoinToken registers a token with which one machine can obtain its certificate. Only
 // administrators may call it.
 func (c *Client) CreateJoinToken(ctx context.Context, r CreateJoinTokenRequest) error {
-	return c.do(ctx, "CreateJoinToken", r, &Reply{})
+	return c.doAndWarn(ctx, "CreateJoinToken", r)
 }
 
 // ListMachines returns the machines that have enrolled or have an unused join token. Only

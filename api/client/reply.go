@@ -6,9 +6,11 @@ type Reply struct {
 	Message   string // the fixed text of Code
 	RequestID string `json:"RequestId"`  // identifies the request in the servers' logs
 	Detail    string `json:",omitempty"` // explains a failure
-	Warnings  string `json:",omitempty"` // about ignored parameters, and then about the volume
+	Warnings  string `json:",omitempty"` // facts that the caller should know; those about the volume come last
 	Repeated  bool   `json:",omitempty"` // with the code -19: an earlier request with the same parameters has created the object
 	Suspended bool   `json:",omitempty"` // the token is refused until Client.AcceptRestoredAccess
+
+	DeletedUser string `json:",omitempty"` // with the code -7: the caller, or the tenant for which it acts, is being deleted
 }
 
 // Head returns r. Through embedding, it gives access to the common fields of any reply.

@@ -19,7 +19,8 @@ func NewToken() (secret, hash string) {
 
 // CreateToken registers a token. Once the first token exists, every request needs a token or a
 // client certificate, even if all tokens are later revoked. Only administrators may call it, and managers for
-// their tenants: see [CreateTokenRequest.ForUsers]. [Client.Warn] receives the existing users that become a new manager's tenants.
+// their tenants: see [CreateTokenRequest.ForUsers]. [Client.Warn] receives the existing users that become a new manager's tenants,
+// and the expiry of a token that must end earlier than asked.
 func (c *Client) CreateToken(ctx context.Context, r CreateTokenRequest) error {
 	if err := c.checkRestrictions(ctx, r); err != nil {
 		return err
@@ -33,7 +34,10 @@ func (c *Client) CreateLogin(ctx context.Context, r CreateTokenRequest) (LoginRe
 	if err := c.checkRestrictions(ctx, r); err != nil {
 		return LoginReply{}, err
 	}
-	return get[LoginReply](ctx, c, "CreateLogin", r)
+
+	reply, err := get[LoginReply](ctx, c, "CreateLogin", r)
+	c.warnOfAll(reply.Warnings, err)
+	return reply, err
 }
 
 // checkRestrictions fails if a leader could ignore the restrictions of r, and create a token with all rights.

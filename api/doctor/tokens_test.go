@@ -1,6 +1,8 @@
 package doctor
 
 import (
+	"fmt"
+	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -26,6 +28,30 @@ func TestTokenNotice(t *testing.T) {
 		}
 		if got != c.want {
 			t.Errorf("%+v: got %q", c, got)
+		}
+	}
+}
+
+func TestManagersTokenStandsForItsIssuedOnes(t *testing.T) {
+	t.Parallel()
+	e := onNodes(systemd)
+	e.Now = time.Now()
+	manager := client.Token{
+		Hash: "3f9a", User: "cloud", ForUsers: "t-*", Data: true,
+		Time: uint64(e.Now.AddDate(0, 0, -80).UnixMicro()), Expires: uint64(e.Now.AddDate(0, 0, 10).UnixMicro()),
+	}
+	tenant := func(hash, issuer string) client.Token {
+		return client.Token{Hash: hash, User: "t-" + hash, Issuer: issuer, Time: manager.Time, Expires: manager.Expires}
+	}
+	e.Watch = &client.WatchReply{Tokens: []client.Token{manager, tenant("a", "3f9a"), tenant("b", "3f9a"), tenant("c", "dead"), tenant("d", "dead")}}
+
+	findings := slices.DeleteFunc(Judge(e), func(f Finding) bool { return f.Check != "tokens" })
+	if len(findings) != 2 || !strings.Contains(findings[0].Title, "of user cloud") || !strings.Contains(findings[1].Title, "token dead has issued") {
+		t.Fatalf("the findings are %+v", findings)
+	}
+	for _, want := range []string{"localsnap token create cloud --expires 90d --for-users='t-*' --data", "localsnap token revoke 3f9a --keep-issued"} {
+		if advice := fmt.Sprint(findings[0].Actions); !strings.Contains(advice, want) {
+			t.Errorf("the advice %s lacks %q", advice, want)
 		}
 	}
 }

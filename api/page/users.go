@@ -4,8 +4,10 @@ import (
 	"context"
 	"net/http"
 	"net/url"
+	"slices"
 
 	"github.com/localsnap/localsnap/api/client"
+	"github.com/localsnap/localsnap/internal/quote"
 )
 
 var userColumns = columns[client.UserSummary]{
@@ -40,12 +42,30 @@ var disableUserAction = action{
 	prepare: func(ctx context.Context, v *visitor, form *actionView) error {
 		effects, err := v.api.CheckDisableUser(ctx, client.UserRequest{For: form.Name})
 		form.MoreDisks, form.Disks = cut(effects.Disks)
-		form.Gaps = effects.Gaps
+		if err != nil {
+			return err
+		}
+
+		listed, err := v.api.ListTokens(ctx, client.ListTokensRequest{})
+		form.Gaps = append(effects.Gaps, issuedTokenGaps(form.Name, listed.Tokens)...)
 		return err
 	},
 	do: func(ctx context.Context, v *visitor, form url.Values) (string, error) {
 		return "/users", v.api.DisableUser(ctx, client.UserRequest{For: form.Get("Name")})
 	},
+}
+
+// issuedTokenGaps tells whether the tokens that a user has issued as a manager stay valid after it is disabled.
+func issuedTokenGaps(user string, tokens []client.Token) []string {
+	own := make(map[string]bool)
+	for _, t := range tokens {
+		own[t.Hash] = t.User == user
+	}
+
+	if !slices.ContainsFunc(tokens, func(t client.Token) bool { return own[t.Issuer] }) {
+		return nil
+	}
+	return []string{"the tokens that this user has issued remain valid: after a theft, run localsnap user disable " + quote.Argument(user) + " --with-issued instead"}
 }
 
 var enableUserAction = action{

@@ -60,7 +60,7 @@ func Parse(text string) (Policy, error) {
 	return p, nil
 }
 
-// String is the inverse of Parse. It writes months as "m", which every release understands.
+// String is the inverse of Parse. It writes months as "mo", which no reader takes for minutes.
 func (p Policy) String() string {
 	words := make([]string, len(p))
 	for i, rule := range p {
@@ -69,6 +69,8 @@ func (p Policy) String() string {
 		case 0:
 		case Minute:
 			words[i] += "min"
+		case Month:
+			words[i] += "mo"
 		default:
 			words[i] += string(rule.Period)
 		}

@@ -88,7 +88,7 @@ func TestWrongClocks(t *testing.T) {
 
 func TestParse(t *testing.T) {
 	t.Parallel()
-	for _, text := range []string{"24h,7d,4w", "10", "1y", "12m,10000d", "30min,12m"} {
+	for _, text := range []string{"24h,7d,4w", "10", "1y", "12mo,10000d", "30min,12mo"} {
 		if p, err := Parse(text); err != nil || p.String() != text {
 			t.Errorf("%q is read as %v, %v", text, p, err)
 		}

@@ -82,6 +82,8 @@ func (c Caller) Authorize(action string, rights Rights, user string) error {
 // may retry after the second.
 func (c Caller) CheckEnabled() error {
 	switch {
+	case c.deleted:
+		return apierror.CallerDeleted(c.disabled)
 	case c.disabled != "":
 		return apierror.Unauthenticated("user %s is disabled: ask an administrator", c.disabled)
 	case c.former != "":

@@ -44,7 +44,15 @@ func setBackupJob(p *params) operation {
 	if _, err := time.LoadLocation(c.Plan.Zone); err != nil || c.Plan.Zone == "Local" || c.Plan.Zone == "localtime" {
 		p.fail("parameter Zone: %.64q is not a time zone such as Europe/Berlin or UTC", c.Plan.Zone)
 	}
-	return just(c)
+
+	return keeping(c.Plan.Every, c.Plan.Keep, func(s *fsm.State) string {
+		for _, j := range s.BackupJobs() {
+			if j.Name == c.Name {
+				return j.Keep
+			}
+		}
+		return ""
+	}, just(c))
 }
 
 func pauseBackupJob(p *params) operation {

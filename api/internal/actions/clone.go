@@ -56,12 +56,17 @@ func clone(p *params) operation {
 		c.Snapshot, c.Path = source(p)
 		p.required("Lazy")
 		c.Lazy = p.flag("Lazy")
-		return matchingFile(p, c, namingFile(c.Destination, createClone(c)))
+		return matchingFile(p, c, namingClone(c))
 	default:
 		c.Path, c.Name = p.required("File"), p.required("Name")
 		c.Lazy, c.ReadOnly = lazyByDefault(p), p.flag("Readonly")
 	}
-	return namingFile(c.Destination, createClone(c))
+	return namingClone(c)
+}
+
+// namingClone is createClone with the checks of the new volume's path, owner and retention policy.
+func namingClone(c fsm.Clone) operation {
+	return namingFile(c.Destination, namingOwner(c.User, scheduling(c.User, c.Destination, c.Every, c.Keep, createClone(c))))
 }
 
 // lazyByDefault returns Lazy for a clone of File. Beside a Source, Lazy belongs to the form that File overrides.

@@ -1,6 +1,7 @@
 package actions
 
 import (
+	"cmp"
 	"context"
 	"encoding/json"
 	"fmt"
@@ -25,7 +26,7 @@ func createDir(p *params) operation {
 				return nil, err
 			}
 		}
-		return just(c)(ctx, m)
+		return namingOwner(cmp.Or(c.Owner, c.User), just(c))(ctx, m)
 	})
 }
 

@@ -41,16 +41,13 @@ func beginDraft(p *params) operation {
 	if c.Purpose != "" {
 		names = cmp.Or(names, fsm.CheckNewName(c.Purpose))
 	}
-	for _, user := range c.With {
-		names = cmp.Or(names, fsm.CheckNewUser(user))
-	}
 
-	begin := namingFile(c.Path, change(c, replyReservation))
-	return sharing("begin drafts", refusing(names, begin))
+	begin := namingFile(c.Path, namingOwner(c.User, change(c, replyReservation)))
+	return sharing("begin drafts", refusing(names, namingUsers(fsm.CheckNewUser, c.With, begin)))
 }
 
 func saveDraft(p *params) operation {
-	c := fsm.SaveDraft{User: p.required("User"), Time: p.now, Draft: p.requiredUUID("UUID"), Uploaded: p.flag("Uploaded")}
+	c := fsm.SaveDraft{User: p.required("User"), Time: p.now, Draft: p.requiredUUID("UUID"), Uploaded: p.flag("Uploaded"), Untrimmed: p.flag("Untrimmed")}
 	return sharing("save drafts", takeSnapshots(c))
 }
 

@@ -2,7 +2,6 @@ package actions
 
 import (
 	"context"
-	"errors"
 	"math"
 
 	"github.com/localsnap/localsnap/api/client"
@@ -58,14 +57,7 @@ func setQuota(p *params) operation {
 	case !p.has("Size") && p.has("Used"):
 		set = just(space)
 	}
-
-	exists := func(s *fsm.State) error {
-		if warning := s.WarnOfUnknown(size.User); warning != "" {
-			return errors.New(warning)
-		}
-		return nil
-	}
-	return naming(fsm.CheckNewUser(size.User), exists, set)
+	return namingUser(size.User, set)
 }
 
 func listQuotas(*params) operation {

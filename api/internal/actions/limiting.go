@@ -26,6 +26,7 @@ var limiting = map[string][]string{
 	"ResetClone":        {"Newest"},
 	"EnableImages":      {"AtActivation"},
 	"BeginDraft":        {"Name", "Fresh", "Keep", "With"},
+	"SaveDraft":         {"Untrimmed"},
 	"CreateReservation": {"Name", "Exclusive", "Mark"},
 	"DeleteReservation": {"Park"},
 	"SetSchedule":       {"At"},

@@ -49,7 +49,7 @@ func TestLostParametersAreRefused(t *testing.T) {
 
 		clone + "&ReadOnly=true&PoolSet=fast&Trace=7&file.x=1": "",
 		"CreateFile&File=/db&Size=1&Poolset=&StripeUnit=":      "",
-		"CreateDir&File=/d&readonly=1&DryRun=":                 "", // it has no such parameters
+		"ListFile&Dir=/d&readonly=1&DryRun=":                   "", // it has no such parameters
 		"GetFileSnapshotInfo&File=/db&Name=v1&UUID=&Limit=":    "",
 		"GetCloneTasks&File=&UUID=" + id:                       "",
 	} {

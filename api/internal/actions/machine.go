@@ -35,8 +35,10 @@ func createJoinToken(p *params) operation {
 				return nil, err
 			}
 		}
-		c.Expires = inheritExpiry(ctx, c.Expires)
-		return just(c)(ctx, m)
+
+		shortened := inheritExpiry(ctx, &c.Expires)
+		_, err := apply(ctx, m, c)
+		return &client.Reply{Warnings: shortened}, err
 	}
 }
 

@@ -29,7 +29,9 @@ func checkTenantEnabled(m Metadata, who access.Caller, action, user string) erro
 		switch deleted := s.BeingDeleted(user); {
 		case deleted && action == "DeleteUser":
 		case deleted:
-			return apierror.New(client.InvalidUser, "user %s is being deleted, so your token cannot change it: the name is free once ListUsers no longer has it", user)
+			refusal := apierror.New(client.InvalidUser, "user %s is being deleted, so your token cannot change it: the name is free once ListUsers no longer has it", user)
+			refusal.DeletedUser = user
+			return refusal
 		case s.Disabled(user):
 			return apierror.New(client.InvalidUser, "user %s is disabled, so your token cannot change it: ask an administrator", user)
 		}

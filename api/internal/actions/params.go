@@ -37,9 +37,9 @@ func newParams(values arguments.Values, now uint64) *params {
 	return &params{now: now, values: values, read: make(map[string]bool)}
 }
 
-// warnings names the parameters that had no effect, or returns "". The contract requires the
-// server to accept them, but a misspelled name should not go unnoticed. Call it after the action
-// has read its parameters.
+// warnings names the parameters that had no effect, or returns "". Curve's clients need the server
+// to accept some of those (foreign.go), but a misspelled name should not go unnoticed. Call it after
+// the action has read its parameters.
 func (p *params) warnings() string {
 	var ignored, repeated, warnings []string
 	for name, value := range p.values {

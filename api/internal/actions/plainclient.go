@@ -24,7 +24,7 @@ func allowClient(p *params) operation {
 		p.fail("user %s can delete the volumes of all users, so this client needs Admin (--admin): add that, or name another user", fsm.Root)
 	}
 
-	return namingUser(fsm.Token{User: c.For}, func(ctx context.Context, m Metadata) (reply, error) {
+	return namingUser(c.For, func(ctx context.Context, m Metadata) (reply, error) {
 		a, err := readAddress(ctx, m)
 		if err != nil {
 			return nil, err

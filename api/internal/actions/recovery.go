@@ -102,8 +102,7 @@ func listFreedNames(p *params) operation {
 
 func changeOwner(p *params) operation {
 	c := fsm.ChangeOwner{Path: p.required("File"), Owner: p.required("Owner")}
-	refusal := fsm.CheckNewUser(c.Owner)
-	return naming(refusal, func(*fsm.State) error { return refusal }, just(c))
+	return namingUser(c.Owner, just(c))
 }
 
 // createStandby accepts any valid path and owner, because the source may predate the rules for new names.
@@ -123,7 +122,7 @@ func createStandby(p *params) operation {
 		return create
 	}
 	names := cmp.Or(fsm.CheckNewPath(r.Path), fsm.CheckNewName(r.Machine), fsm.CheckNewName(r.Device), fsm.CheckNewName(cmp.Or(r.Purpose, r.Device)))
-	return naming(names, func(*fsm.State) error { return names }, create)
+	return naming(names, func(*fsm.State) error { return names }, namingOwner(r.User, create))
 }
 
 func beginUpdate(p *params) operation {

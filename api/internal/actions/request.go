@@ -2,6 +2,8 @@ package actions
 
 import (
 	"maps"
+	"slices"
+	"strings"
 	"time"
 
 	"github.com/localsnap/localsnap/api/internal/access"
@@ -30,7 +32,10 @@ func ParseCurve(values arguments.Values, now time.Time) (Request, error) {
 	}
 
 	p.required("Version")
-	p.refuseWrongCase(action) // at /api/, package arguments refuses each unknown name
+
+	// At /api/, package arguments refuses each unknown name.
+	p.refuseWrongCase(action)
+	p.refuseForeign(action)
 	return newRequest(action, p)
 }
 
@@ -77,4 +82,10 @@ func (r Request) authorize(who access.Caller) (Request, error) {
 	values := maps.Clone(r.params.values)
 	values["User"] = arguments.Value{Text: who.User}
 	return newRequest(r.Action, newParams(values, r.params.now))
+}
+
+// JoinWarnings returns the value of a reply's field Warnings. It omits empty warnings.
+func JoinWarnings(warnings ...string) string {
+	given := slices.DeleteFunc(warnings, func(warning string) bool { return warning == "" })
+	return strings.Join(given, "; ")
 }

@@ -3,11 +3,14 @@ package actions
 import (
 	"context"
 	"math"
+	"time"
 
 	"github.com/localsnap/localsnap/api/client"
 	"github.com/localsnap/localsnap/api/internal/access"
+	"github.com/localsnap/localsnap/api/internal/apierror"
 	"github.com/localsnap/localsnap/chunkserver/chunk"
 	"github.com/localsnap/localsnap/fsm"
+	"github.com/localsnap/localsnap/fsm/retention"
 )
 
 // maxKeep is the maximum length of a retention policy in bytes. It allows for 1,024 rules, and lets a
@@ -17,7 +20,33 @@ const maxKeep = 6 << 10
 func setSchedule(p *params) operation {
 	c := fsm.SetSchedule{User: p.required("User"), Time: p.now, Path: p.required("File")}
 	c.Every, c.Keep, c.At = p.schedule()
-	return just(c)
+	return scheduling(c.User, c.Path, c.Every, c.Keep, just(c))
+}
+
+// scheduling is keeping for an operation that gives a user's volume a schedule. every is in microseconds.
+func scheduling(user, path string, every uint64, keep string, do operation) operation {
+	return keeping(every/second, keep, func(s *fsm.State) string {
+		if v, err := s.Volume(user, path); err == nil && v.Schedule != nil {
+			return v.Schedule.Keep
+		}
+		return ""
+	}, do)
+}
+
+// keeping guards an operation that stores the retention policy keep, for an interval in seconds. It refuses a policy
+// that probably means minutes by "m", unless the object already has that policy. stored returns the object's policy.
+func keeping(seconds uint64, keep string, stored func(*fsm.State) string, do operation) operation {
+	ambiguous := retention.CheckAtInterval(keep, time.Duration(min(seconds, secondsPerDay))*time.Second)
+	if ambiguous == nil {
+		return do
+	}
+
+	return guarded(func(s *fsm.State) error {
+		if retention.Same(stored(s), keep) {
+			return nil
+		}
+		return apierror.New(client.InvalidArgument, "parameter Keep: %v", ambiguous)
+	}, do)
 }
 
 // schedule reads the settings of a schedule. The interval is in microseconds.

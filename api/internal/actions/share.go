@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"fmt"
+	"maps"
 	"slices"
 	"strings"
 	"unicode"
@@ -25,17 +26,7 @@ func shareSnapshot(p *params) operation {
 		c.Heirs = &fsm.Share{Users: heirs}
 	}
 
-	var badName error
-	for _, user := range c.With {
-		badName = cmp.Or(badName, fsm.CheckNewUser(user))
-	}
-
-	return func(ctx context.Context, m Metadata) (reply, error) {
-		if err := cmp.Or(checkDataRight(ctx, "share snapshots"), badName); err != nil {
-			return nil, err
-		}
-		return just(c)(ctx, m)
-	}
+	return sharing("share snapshots", namingUsers(fsm.CheckNewUser, c.With, just(c)))
 }
 
 // checkDataRight refuses a token that cannot read data, because its holder could share a snapshot, and read a clone as
@@ -66,7 +57,7 @@ func unshareSnapshot(p *params) operation {
 }
 
 // checkMisnamedGuests refuses an unshare that evidently means a guest, but would leave that guest's access in place: it
-// names the guest in the wrong case, or in a list within one element. Any other stranger may be a repeated request.
+// names the guest in the wrong case, in a list within one element, or by a pattern. Any other stranger may be a repeated request.
 func checkMisnamedGuests(named, guests []string) error {
 	remaining := make(map[string]string) // the guests that stay, by their names in lower case
 	for _, guest := range guests {
@@ -81,12 +72,28 @@ func checkMisnamedGuests(named, guests []string) error {
 			continue
 		}
 		for _, part := range append(strings.FieldsFunc(name, isSeparator), name) {
-			if guest, meant := remaining[strings.ToLower(part)]; meant {
+			if guest, meant := findMeant(remaining, strings.ToLower(part)); meant {
 				return apierror.New(client.InvalidArgument, "%.64q is no guest, but %q is, so nothing was changed: give each user's exact name as an element of With", name, guest)
 			}
 		}
 	}
 	return nil
+}
+
+// findMeant returns a guest that has a name, or that matches it as a pattern. name and the keys of guests are in lower case.
+func findMeant(guests map[string]string, name string) (guest string, found bool) {
+	prefix, isPattern := strings.CutSuffix(name, "*")
+	if !isPattern {
+		guest, found = guests[name]
+		return guest, found
+	}
+
+	for _, key := range slices.Sorted(maps.Keys(guests)) {
+		if strings.HasPrefix(key, prefix) {
+			return guests[key], true
+		}
+	}
+	return "", false
 }
 
 func listShares(p *params) operation {

@@ -8,6 +8,7 @@ import (
 	"net/url"
 	"slices"
 	"strings"
+	"time"
 
 	"github.com/localsnap/localsnap/api/client"
 	"github.com/localsnap/localsnap/api/internal/access"
@@ -20,36 +21,40 @@ import (
 // retry and to log.
 func createToken(p *params) operation {
 	t := p.token()
-	return namingUser(t, func(ctx context.Context, m Metadata) (reply, error) {
-		t.Expires = inheritExpiry(ctx, t.Expires)
+	return namingUser(t.User, func(ctx context.Context, m Metadata) (reply, error) {
+		shortened := inheritExpiry(ctx, &t.Expires)
 		if who := access.CallerOf(ctx); !who.MayAdminister() {
 			t.Issuer = sha256.Sum256([]byte(who.Token)) // the command compares the rights of the two tokens
 		}
-		return just(fsm.CreateToken{Token: t})(ctx, m)
+
+		value, err := apply(ctx, m, fsm.CreateToken{Token: t})
+		return &client.Reply{Warnings: JoinWarnings(shortened, fsm.WarningOf(value))}, err
 	})
 }
 
-// inheritExpiry returns the expiry of a secret that the caller creates. That must not outlive the caller's
-// own token. A read-only caller needs no such rule, because it creates nothing.
-func inheritExpiry(ctx context.Context, wanted uint64) uint64 {
-	who := access.CallerOf(ctx)
-	if who.Expires != 0 && (wanted == 0 || wanted > who.Expires) {
-		return who.Expires
+// inheritExpiry keeps a secret that the caller creates from outliving the caller's own token. It returns a warning if
+// it has lowered expires, in which 0 means never. A read-only caller needs no such rule, because it creates nothing.
+func inheritExpiry(ctx context.Context, expires *uint64) string {
+	own := access.CallerOf(ctx).Expires
+	if outlives := own != 0 && (*expires == 0 || *expires > own); !outlives {
+		return ""
 	}
-	return wanted
+
+	*expires = own
+	return "the new token expires with your own, at " + time.UnixMicro(int64(own)).UTC().Format(time.RFC3339)
 }
 
 // createLogin registers the secret of a login link, and returns the page that accepts it.
 func createLogin(p *params) operation {
 	t := p.token()
-	return namingUser(t, func(ctx context.Context, m Metadata) (reply, error) {
-		t.Expires = inheritExpiry(ctx, t.Expires)
+	return namingUser(t.User, func(ctx context.Context, m Metadata) (reply, error) {
+		shortened := inheritExpiry(ctx, &t.Expires)
 		if _, err := m.Do(ctx, fsm.CreateLogin{Token: t}); err != nil {
 			return nil, err
 		}
 
 		page, err := loginPage(ctx, m)
-		return &client.LoginReply{URL: page}, err
+		return &client.LoginReply{Reply: client.Reply{Warnings: shortened}, URL: page}, err
 	})
 }
 
@@ -122,18 +127,6 @@ func (p *params) token() fsm.Token {
 		t.Expires = p.now + seconds*second
 	}
 	return t
-}
-
-// namingUser is naming for the user of t. A user whose name is no longer allowed can still replace
-// an existing token.
-func namingUser(t fsm.Token, do operation) operation {
-	taken := func(s *fsm.State) error {
-		if len(s.TokensOf(t.User)) == 0 {
-			return fmt.Errorf("%s has no token", t.User)
-		}
-		return nil
-	}
-	return naming(fsm.CheckNewUser(t.User), taken, do)
 }
 
 // revokeToken takes the hash of a token, or the token itself. No error may quote the parameter.
@@ -229,8 +222,21 @@ func expiringTokens(s *fsm.State, now uint64) (tokens []client.Token) {
 			tokens = append(tokens, renderToken(t))
 		}
 	}
-	slices.SortFunc(tokens, func(a, b client.Token) int { return cmp.Compare(a.Expires, b.Expires) })
+	slices.SortFunc(tokens, func(a, b client.Token) int {
+		return cmp.Or(cmp.Compare(reportRank(a), reportRank(b)), cmp.Compare(a.Expires, b.Expires))
+	})
 	return tokens[:min(len(tokens), most)]
+}
+
+// reportRank orders the expiring tokens. A manager can issue thousands, which must displace neither its own nor any other.
+func reportRank(t client.Token) int {
+	switch {
+	case t.ForUsers != "":
+		return 0
+	case t.Issuer == "":
+		return 1
+	}
+	return 2
 }
 
 func renderToken(t fsm.Token) client.Token {

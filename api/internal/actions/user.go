@@ -28,7 +28,10 @@ func listUsers(p *params) operation {
 	})
 }
 
-func enableUser(p *params) operation { return just(fsm.DisableUser{User: p.required("For")}) }
+func enableUser(p *params) operation {
+	c := fsm.DisableUser{User: p.required("For")}
+	return namingOwner(c.User, just(c))
+}
 
 func disableUser(p *params) operation {
 	c := fsm.DisableUser{User: p.required("For"), Disable: true}
@@ -36,7 +39,7 @@ func disableUser(p *params) operation {
 		if err := checkMayDisable(ctx, c); err != nil {
 			return nil, err
 		}
-		return just(c)(ctx, m)
+		return namingOwner(c.User, just(c))(ctx, m)
 	}
 }
 

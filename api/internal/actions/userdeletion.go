@@ -13,7 +13,7 @@ func deleteUser(p *params) operation {
 		if err := checkNotCaller(ctx, c.User); err != nil {
 			return nil, err
 		}
-		return just(c)(ctx, m)
+		return namingOwner(c.User, just(c))(ctx, m)
 	}
 }
 

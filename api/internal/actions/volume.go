@@ -25,7 +25,7 @@ func createFile(p *params) operation {
 	if c.Encrypted && c.Size <= client.EncryptionHeader {
 		p.fail("an encrypted volume must be larger than its header of %d bytes", client.EncryptionHeader)
 	}
-	return namingFile(c.Path, just(c))
+	return namingFile(c.Path, namingOwner(c.User, just(c)))
 }
 
 func setEncrypted(p *params) operation {

@@ -53,6 +53,13 @@ func Unauthenticated(format string, args ...any) error {
 	return unauthenticatedError{New(client.InvalidUser, format, args...)}
 }
 
+// CallerDeleted is like [Unauthenticated], for a caller that is being deleted.
+func CallerDeleted(user string) error {
+	refusal := New(client.InvalidUser, "user %s is disabled, and is being deleted: ask an administrator", user)
+	refusal.DeletedUser = user
+	return unauthenticatedError{refusal}
+}
+
 // IsUnauthenticated reports whether err comes from [Unauthenticated].
 func IsUnauthenticated(err error) bool {
 	_, found := errors.AsType[unauthenticatedError](err)

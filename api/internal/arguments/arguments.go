@@ -83,10 +83,15 @@ func (s *Set) formName(encoded string) (string, error) {
 func (s *Set) name(spelling string) (string, error) {
 	name := UsualName(spelling)
 	if _, known := s.shapes[name]; !known {
-		accepted := slices.Sorted(maps.Keys(s.shapes))
-		return "", fmt.Errorf("unknown parameter %.64q: this action takes %s", spelling, strings.Join(accepted, ", "))
+		return "", UnknownName(spelling, s.shapes)
 	}
 	return name, nil
+}
+
+// UnknownName returns the error for a parameter that is not among those of its action.
+func UnknownName(spelling string, shapes map[string]Shape) error {
+	accepted := slices.Sorted(maps.Keys(shapes))
+	return fmt.Errorf("unknown parameter %.64q: this action takes %s", spelling, strings.Join(accepted, ", "))
 }
 
 func (s *Set) add(name, value string) error {

@@ -13,7 +13,7 @@ func TestParseCurve(t *testing.T) {
 	for query, want := range map[string]Values{
 		"File=/a+b":              {"File": {Text: "/a+b"}},
 		"File=%2Fa+b":            {"File": {Text: "/a b"}},
-		"PoolSet=fast&%zz=1":     {"Poolset": {Text: "fast"}},
+		"PoolSet=fast&%zz=1":     {"Poolset": {Text: "fast"}, "%zz": {Text: "1"}},
 		"A=1&A=1&B=&B=2":         {"A": {Text: "1"}, "B": {Text: "2"}},
 		"A=1&A=2&A=2":            {"A": {Text: "2", Repeated: true}},
 		"A=100%&B=100%&B=100%25": {"A": {Text: "100%", Err: url.EscapeError("%")}, "B": {Text: "100%", Repeated: true}},

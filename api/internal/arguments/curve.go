@@ -17,7 +17,7 @@ func ParseCurve(query string) Values {
 		encodedName, encoded, _ := strings.Cut(pair, "=")
 		spelling, err := url.PathUnescape(encodedName)
 		if err != nil {
-			continue
+			spelling = encodedName // it counts as an unknown name
 		}
 
 		name := UsualName(spelling)
