@@ -183,7 +183,7 @@ func (c *backupJobSet) plan(existing *client.BackupJob) (p client.BackupPlan, er
 		}
 	}
 	p.At, p.Zone, p.Every = cmp.Or(c.At, p.At), cmp.Or(c.Zone, p.Zone), cmp.Or(uint64(c.Every), p.Every)
-	p.Directory, p.From, p.Keep = path.Clean(cmp.Or(c.Directory, p.Directory)), cmp.Or(c.From, p.From), cmp.Or(allowlist.PolicyText(c.Keep.Policy), p.Keep)
+	p.Directory, p.From, p.Keep = path.Clean(cmp.Or(c.Directory, p.Directory)), cmp.Or(c.From, p.From), cmp.Or(c.Keep.String(), retention.Display(p.Keep))
 	if c.Limit != nil {
 		p.Limit = uint64(*c.Limit)
 	}
@@ -317,7 +317,7 @@ func (c *backupJobSet) allow(ctx context.Context, a *access, p *client.BackupPla
 		}
 	}
 	if !p.Follow && allowed.MinKeep != nil {
-		notes = append(notes, fmt.Sprintf("%s sets the minimum retention %s, which only --min-keep changes", list.Path, allowlist.PolicyText(allowed.MinKeep)))
+		notes = append(notes, fmt.Sprintf("%s sets the minimum retention %s, which only --min-keep changes", list.Path, allowed.MinKeep.String()))
 	}
 	if key, _ := allowed.KeyText(); key != "" {
 		notes = append(notes, "keep a copy of the key outside the cluster: the backups cannot be restored without it")

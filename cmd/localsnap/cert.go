@@ -72,13 +72,24 @@ type issue struct {
 }
 
 func (i issue) make(k *kong.Context, holder identity.Holder, hosts ...string) error {
-	if err := fsm.CheckNewUser(holder.Name); err != nil {
+	if err := fsm.CheckNewUser(holder.Name); err != nil && !i.renews(holder.Name) {
 		return err
 	}
 	if err := identity.Issue(i.CA, i.Out, holder, hosts, i.Days.duration()); err != nil {
 		return err
 	}
 	return showCertificates(k, i.Out, false)
+}
+
+// renews reports whether the output directory has a certificate with a name. That name may predate the rules for new ones.
+func (i issue) renews(name string) bool {
+	files, _ := identity.Certificates(i.Out) // a new directory has none
+	for _, chain := range files {
+		if len(chain) > 0 && identity.HolderOf(chain[0]).Name == name {
+			return true
+		}
+	}
+	return false
 }
 
 type certNode struct {

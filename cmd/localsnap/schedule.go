@@ -50,7 +50,7 @@ func (c *scheduleSet) settings(former *client.SnapshotSchedule) client.SnapshotS
 		s = *former
 	}
 
-	s.At, s.Keep = cmp.Or(c.At, s.At), cmp.Or(c.Keep.String(), s.Keep)
+	s.At, s.Keep = cmp.Or(c.At, s.At), cmp.Or(c.Keep.String(), retention.Display(s.Keep))
 	if s.At == noTimeOfDay {
 		s.At = ""
 	}
@@ -87,7 +87,7 @@ func (c *scheduleSet) Run(ctx context.Context, a *access) error {
 // retentionEffect says how many snapshots of a volume a new policy will delete. It returns "" if there are
 // none, or if the policy is not new.
 func retentionEffect(ctx context.Context, a *access, f client.FileInfo, keep string) (string, error) {
-	if f.Schedule != nil && f.Schedule.Keep == keep {
+	if f.Schedule != nil && retention.Same(f.Schedule.Keep, keep) {
 		return "", nil
 	}
 	policy, err := retention.Parse(keep)

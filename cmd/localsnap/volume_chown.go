@@ -3,6 +3,7 @@ package main
 import (
 	"context"
 	"errors"
+	"strings"
 
 	"github.com/localsnap/localsnap/api/client"
 	"github.com/localsnap/localsnap/fsm"
@@ -22,10 +23,13 @@ use. The new owner's quota is not checked. For example:
 
 // Validate catches swapped arguments, because every other volume command takes the path first.
 func (c *volumeChown) Validate() error {
-	if err := fsm.CheckNewUser(c.Owner); err != nil || c.Owner[0] != '/' {
-		return err
+	if strings.HasPrefix(c.Owner, "/") {
+		return errors.New("the owner comes first, then the path")
 	}
-	return errors.New("the owner comes first, then the path")
+	if fsm.CheckNoPattern(c.Owner) != nil { // only the cluster knows whether such a user exists
+		return nil
+	}
+	return fsm.CheckNewUser(c.Owner)
 }
 
 func (c *volumeChown) Run(ctx context.Context, a *access) error {

@@ -268,7 +268,7 @@ func (l *List) Write() error {
 	for _, a := range l.Repositories {
 		text = fmt.Appendf(text, "\n[%s]\n", a.Location)
 		values := maps.Clone(a.Settings)
-		values[VarMinKeep], values[varAdopt] = PolicyText(a.MinKeep), strings.Join(a.Adopt, ",")
+		values[VarMinKeep], values[varAdopt] = a.MinKeep.String(), strings.Join(a.Adopt, ",")
 		if a.MinExpiry > 0 {
 			values[VarMinExpiry] = fmt.Sprintf("%dd", (a.MinExpiry+day-1)/day)
 		}
@@ -286,9 +286,4 @@ func (l *List) Write() error {
 		return err
 	}
 	return durable.WriteFile(l.Path, text)
-}
-
-// PolicyText returns a policy with months as "mo", which no reader takes for minutes.
-func PolicyText(p retention.Policy) string {
-	return retention.Display(p.String())
 }

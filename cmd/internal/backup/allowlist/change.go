@@ -69,7 +69,7 @@ func (a *Entry) SetMinimum(m Minimum) error {
 	if a.MinKeep == nil && m.JobKeep != nil {
 		a.MinKeep = ByTime(m.JobKeep)
 		if len(a.MinKeep) == 0 {
-			return fmt.Errorf("--keep %s counts runs, so a stolen token could replace all backups at once: add a minimum by time, such as --min-keep 7d", PolicyText(m.JobKeep))
+			return fmt.Errorf("--keep %s counts runs, so a stolen token could replace all backups at once: add a minimum by time, such as --min-keep 7d", m.JobKeep.String())
 		}
 	}
 	switch {

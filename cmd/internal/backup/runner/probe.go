@@ -79,7 +79,7 @@ func identify(ctx context.Context, a allowlist.Entry) (string, error) {
 func (p *probe) status() (status client.AllowedRepository, good time.Time) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	status = client.AllowedRepository{Location: p.allowed.Location, MinKeep: allowlist.PolicyText(p.allowed.MinKeep)}
+	status = client.AllowedRepository{Location: p.allowed.Location, MinKeep: p.allowed.MinKeep.String()}
 	status.MinExpiry = new(uint64(p.allowed.MinExpiry.Seconds()))
 	switch {
 	case p.running && time.Since(p.began) > probeTimeout:

@@ -247,6 +247,7 @@ func TestRecovery(t *testing.T) {
 		{"unsureimage", testFailoverKeepsUnknownWritesAsImage}, {"v011", testImagesOfVersion0110}, {"timeofday", testStandbyFollowsTimeOfDay},
 		{"decay", testRunRepairsBase}, {"skipped", testRunReadsSkippedVolume}, {"listed", testRestoreListsShares}, {"heirs", testStandbyFollowsHeirs},
 		{"gone", testFailoverLeavesDeleted}, {"moved", testAbsenceIsNoDeletion}, {"lost", testLostManifest}, {"readers", testStandbyRefusesWriters},
+		{"refused", testCatalogWithRefusedInput},
 		{"badpiece", restoreWithDamagedBase("/badpiece", decaying.basePiece)}, {"badmanifest", restoreWithDamagedBase("/badmanifest", decaying.baseManifest)},
 	} {
 		t.Run(scenario.name, func(t *testing.T) {

@@ -15,6 +15,7 @@ import (
 
 	"github.com/localsnap/localsnap/api/client"
 	"github.com/localsnap/localsnap/cmd/internal/backup"
+	"github.com/localsnap/localsnap/fsm/retention"
 	"github.com/localsnap/localsnap/internal/paths"
 	"github.com/localsnap/localsnap/internal/phrase"
 )
@@ -72,6 +73,8 @@ type clusterRestore struct {
 	mu        sync.Mutex
 	paths     map[string]string // of the cluster's volumes, by the ID of the catalog entry that each is for; guarded by mu
 	attempted []*volumeRestore  // guarded by mu
+
+	waiting []waitingSetting // see patterns.go
 }
 
 func (job *clusterRestore) run(ctx context.Context) (err error) {
@@ -141,7 +144,7 @@ func (job *clusterRestore) run(ctx context.Context) (err error) {
 	if err = each(ctx, job.catalog.generations(), job.restoreVolume); err == nil {
 		err = job.settleParents(ctx)
 	}
-	return errors.Join(err, empty, unrevoked, job.lostBases(), unreadable, misplaced, quotas)
+	return errors.Join(err, empty, unrevoked, job.lostBases(), unreadable, misplaced, quotas, job.sendWaiting(ctx))
 }
 
 // foreign reports whether the caller may not restore the entries of an owner.
@@ -292,7 +295,9 @@ func (job *clusterRestore) restoreQuotas(ctx context.Context) error {
 			q, err = client.Quota{}, send(ctx, job.Cluster, job.API.SetQuota, client.SetQuotaRequest{For: want.User})
 		}
 		if err == nil && (q.MaxSize != want.MaxSize || q.MaxUsed != want.MaxUsed) {
-			err = send(ctx, job.Cluster, job.API.SetQuota, client.SetQuotaRequest{For: want.User, Size: want.MaxSize >> 30, Used: &used})
+			err = job.sendOrWait(ctx, waitingSetting{want.User, "a user's quota", func(ctx context.Context) error {
+				return send(ctx, job.Cluster, job.API.SetQuota, client.SetQuotaRequest{For: want.User, Size: want.MaxSize >> 30, Used: &used})
+			}})
 		}
 		if err != nil {
 			return fmt.Errorf("set the quota of %s: %w", want.User, err)
@@ -462,7 +467,9 @@ func (job *clusterRestore) restoreDirectory(ctx context.Context, t *tree, d dire
 	switch {
 	case f.User == d.Owner:
 	case job.admin && (f.User == root || job.mirrors(f.User) && job.mirrors(d.Owner)):
-		return send(ctx, job.Cluster, job.API.ChangeOwner, client.ChangeOwnerRequest{File: d.Path, Owner: d.Owner})
+		return job.sendOrWait(ctx, waitingSetting{d.Owner, "the owner of " + d.Path, func(ctx context.Context) error {
+			return send(ctx, job.Cluster, job.API.ChangeOwner, client.ChangeOwnerRequest{File: d.Path, Owner: d.Owner})
+		}})
 	default:
 		job.Log.Warn("a directory has another owner in the catalog; to change it, use localsnap volume chown", "directory", d.Path, "owner", f.User, "catalog", d.Owner)
 	}
@@ -496,7 +503,7 @@ func (job *clusterRestore) restoreSettings(ctx context.Context, v volumeEntry, f
 	case v.Every == 0:
 		errs = append(errs, send(ctx, job.Cluster, job.API.RemoveSchedule, client.RemoveScheduleRequest{User: user, File: f.File}))
 	default:
-		errs = append(errs, send(ctx, job.Cluster, job.API.SetSchedule, client.SetScheduleRequest{User: user, File: f.File, Every: v.Every, Keep: v.Keep, At: v.At}))
+		errs = append(errs, send(ctx, job.Cluster, job.API.SetSchedule, client.SetScheduleRequest{User: user, File: f.File, Every: v.Every, Keep: v.schedule().Keep, At: v.At}))
 	}
 	switch limit := (client.Limit{IOPS: v.IOPS, Bandwidth: v.Bandwidth, Burst: v.Burst}); {
 	case limit == client.Limit{IOPS: have.IOPS, Bandwidth: have.Bandwidth, Burst: have.Burst}:
@@ -512,8 +519,9 @@ func (job *clusterRestore) restoreSettings(ctx context.Context, v volumeEntry, f
 	return errors.Join(errs...)
 }
 
+// schedule returns the entry's schedule with months as "mo". The API may refuse the "m" of a stored policy.
 func (v volumeEntry) schedule() client.SnapshotSchedule {
-	return client.SnapshotSchedule{Every: v.Every, Keep: v.Keep, At: v.At}
+	return client.SnapshotSchedule{Every: v.Every, Keep: retention.Display(v.Keep), At: v.At}
 }
 
 func (job *clusterRestore) restorePersistentVolume(ctx context.Context, v volumeEntry, f client.FileInfo) error {

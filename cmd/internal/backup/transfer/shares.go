@@ -180,9 +180,17 @@ func (r *volumeRestore) addShare(ctx context.Context, s client.Snapshot, want sh
 		lacking = want.With // naming a guest also makes it an heir
 	}
 
-	err := send(ctx, r.Cluster, r.API.ShareSnapshot, client.ShareSnapshotRequest{
-		User: r.User, UUID: s.UUID, With: lacking, All: want.All, LimitsHeirs: want.LimitsHeirs, Heirs: want.Heirs,
-	})
+	request := client.ShareSnapshotRequest{User: r.User, UUID: s.UUID, With: lacking, All: want.All, LimitsHeirs: want.LimitsHeirs, Heirs: want.Heirs}
+	err := send(ctx, r.Cluster, r.API.ShareSnapshot, request)
+	if client.Refused(err, client.InvalidArgument) && slices.ContainsFunc(lacking, isPattern) {
+		r.noteOnce(fmt.Sprintf("its snapshot %s is not shared with the names that end in *, because this cluster has no such user", s.Name))
+		request.With = slices.DeleteFunc(slices.Clone(lacking), isPattern)
+		if len(request.With) == 0 {
+			return nil
+		}
+		err = send(ctx, r.Cluster, r.API.ShareSnapshot, request)
+	}
+
 	switch {
 	case client.Refused(err, client.NotSupported), client.Refused(err, client.InvalidUser):
 		r.noteOnce(fmt.Sprintf("its snapshot %s is not shared: %v", s.Name, err))
