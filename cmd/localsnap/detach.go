@@ -29,7 +29,8 @@ type detachCmd struct {
 }
 
 func (*detachCmd) Help() string {
-	return "Unmounts what attach mounted, flushes the disk and releases the volume. It also ends a job of localsnap run --background. For example, as root:\n\n  localsnap detach /db"
+	return "Unmounts what attach mounted, flushes the disk and releases the volume. It also ends a job of localsnap run --background.\n" +
+		"If the disk was fenced, or the disk of a job has failed, the command removes it and exits with 1, unless it has --force. For example, as root:\n\n  localsnap detach /db"
 }
 
 // needsNoCluster postpones the connection until connect, because a part of the command must work without one.
@@ -60,7 +61,7 @@ func (c *detachCmd) Run(ctx context.Context, a *access, k *kong.Context) error {
 
 	err := c.detach(ctx, a, k)
 	switch {
-	case errors.Is(err, disk.ErrNotAttached) && c.Save && job.HadDisk(c.Volume):
+	case errors.Is(err, disk.ErrNotAttached) && !c.Force && job.HadDisk(c.Volume):
 		job.Unmark(c.Volume)
 		err = fmt.Errorf("the disk at %s has expired or was removed, so nothing was saved, and the job may have read wrong data", c.Volume)
 	case errors.Is(err, disk.ErrNotAttached) && c.saving == job.TrySave:
@@ -153,10 +154,13 @@ func (c *detachCmd) detach(ctx context.Context, a *access, k *kong.Context) erro
 		return fmt.Errorf("%s is not a draft, so nothing was done: --save ends a job of localsnap run --background --save", d.Volume)
 	}
 
-	if err := m.Detach(ctx, d.Name, c.Force); err != nil && c.Force {
+	switch lost, err := m.DetachAndTell(ctx, d.Name, c.Force); {
+	case err != nil && c.Force:
 		return fmt.Errorf("the device of %s is gone, but the volume stays reserved until localsnap detach %s succeeds: %w", d.Volume, argument(d.Volume), cmp.Or(unreachable, err))
-	} else if err != nil {
+	case err != nil:
 		return err
+	case lost:
+		return fmt.Errorf("removed the disk of %s, but its latest writes may be lost, because it was disconnected before its flush: check the volume's data", d.Volume)
 	}
 	return a.say(struct{ Volume string }{d.Volume}, "detached %s", c.Volume)
 }
@@ -184,7 +188,7 @@ func (c *detachCmd) endJob(ctx context.Context, a *access, m *disk.Machine, d di
 		}
 	}()
 
-	if err := c.discardIfFailed(ctx, a, m, d, plan); err != nil {
+	if err := c.discardIfFailed(ctx, m, d, plan); err != nil {
 		return err
 	}
 	if unreachable != nil && c.Save {
@@ -213,20 +217,15 @@ func (c *detachCmd) endJob(ctx context.Context, a *access, m *disk.Machine, d di
 	return a.say(result, "discarded the disk of %s", d.Volume)
 }
 
-// discardIfFailed removes the disk of a job if that has failed. It then returns an error with --save, and otherwise warns.
-func (c *detachCmd) discardIfFailed(ctx context.Context, a *access, m *disk.Machine, d disk.Disk, plan job.SavePlan) error {
+// discardIfFailed removes the disk of a job if that has failed. It then returns an error, because the job may have read wrong data.
+func (c *detachCmd) discardIfFailed(ctx context.Context, m *disk.Machine, d disk.Disk, plan job.SavePlan) error {
 	if c.Force { // this command has disconnected the disk
 		return nil
 	}
-	if c.Save {
-		return plan.DiscardIfFailed(ctx, m, m, d.Name)
+	if !c.Save {
+		plan.Saving = job.Discard
 	}
-
-	plan.Saving = job.Discard
-	if err := plan.DiscardIfFailed(ctx, m, m, d.Name); err != nil {
-		a.warn(err.Error())
-	}
-	return nil
+	return plan.DiscardIfFailed(ctx, m, m, d.Name)
 }
 
 // find returns the one disk that the argument selects. It asks the cluster only for the new path of a renamed volume.

@@ -70,7 +70,7 @@ func testRunPrivateCopy(t *testing.T, path writePath) {
 		"exits 125 run /image -- true && grep 'is mounted at /srv/db' said",
 		"fails 'not a draft' localsnap detach /srv/db --save && mounted /srv/db",
 		"localsnap clone expire $(localsnap volume list | grep -o '/run-[a-z0-9]*') --in 1s && eventually shows 'has ended'",
-		"exits 125 run /image -- true && grep 'has failed' said && bare localsnap detach /srv/db && clean",
+		"exits 125 run /image -- true && grep 'has failed' said && exits 1 bare localsnap detach /srv/db && clean",
 	)
 }
 

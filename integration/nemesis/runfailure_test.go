@@ -34,7 +34,7 @@ func testFailedDiskFailsItsJob(t *testing.T, path writePath) {
 	t.Log("== a private copy in the background, which its detach names through a symbolic link")
 	o.sh(
 		"begin && cat /srv/db/file && break_disk && eventually shut_down",
-		"mkdir -p /srv/deep && ln -s /srv/deep link && exits 0 localsnap detach link/../db && grep 'warning: .*has failed' said && unmounted /srv/db",
+		"mkdir -p /srv/deep && ln -s /srv/deep link && exits 1 localsnap detach link/../db && grep 'wrong data.*has failed' said && unmounted /srv/db",
 	)
 
 	t.Log("== the next job ends a dead draft, but leaves its directory")
@@ -106,7 +106,7 @@ func testOtherEndsOfAJobsDisk(t *testing.T, path writePath) {
 	o.balancer.start()
 	o.sh(
 		"eventually localsnap image list && eventually shut_down && fails 'Input/output error' cat /srv/db/artifact",
-		"exits 0 localsnap detach /srv/db && grep 'has waited for more than 3s' said && unsaved",
+		"exits 1 localsnap detach /srv/db && grep 'has waited for more than 3s' said && unsaved",
 	)
 }
 

@@ -70,9 +70,9 @@ func TestRunnerStaysClean(t *testing.T) {
 		"job /kept && localsnap clone expire /kept --never",
 		"localsnap reservation delete $(localsnap reservation list /kept | grep -o 'disk:[0-9a-f-]*') && eventually shows 'kept.*has ended'",
 		"fails 'disk of /kept has ended, but is still mounted' job /fourth && mounted /srv/db",
-		"localsnap detach /kept && localsnap attach $driver --mount /srv/db /kept",
+		"fails 'may be lost' localsnap detach /kept && localsnap attach $driver --mount /srv/db /kept",
 		"localsnap reservation delete $(localsnap reservation list /kept | grep -o 'disk:[0-9a-f-]*') && eventually shows 'kept.*has ended'",
-		"fails 'disk of /kept has ended, but is still mounted' job /fifth && localsnap detach /kept",
+		"fails 'disk of /kept has ended, but is still mounted' job /fifth && fails 'may be lost' localsnap detach /kept",
 	)
 
 	t.Log("== an argument is the volume of one disk, and the directory of another")

@@ -32,21 +32,24 @@ type draftCloser struct {
 	disk     Disk
 	stall    stallWatch
 	copyWait time.Duration // the remainder of SaveOptions.CopyWait
+	trimErr  error         // why the draft may still have the content of deleted files
 }
 
 // closeDraft removes the device of a draft. It succeeds only if the cluster has all that was written to the device.
-func (m *Machine) closeDraft(ctx context.Context, name string, o SaveOptions) error {
+// A failed trim does not end it, because only the cluster knows whether the image will have guests.
+func (m *Machine) closeDraft(ctx context.Context, name string, o SaveOptions) (trimErr, err error) {
 	d, err := m.Disk(name)
 	switch {
 	case err != nil:
-		return err
+		return nil, err
 	case d.Device == "":
-		return errDeviceGone
+		return nil, errDeviceGone
 	}
 
 	d.awaitsCopies = true
 	c := &draftCloser{machine: m, disk: d, stall: stallWatch{limit: o.StallLimit}, copyWait: o.CopyWait}
-	return c.stall.run(ctx, d, c.close)
+	err = c.stall.run(ctx, d, c.close)
+	return c.trimErr, err
 }
 
 func (c *draftCloser) close(ctx context.Context) error {
@@ -55,25 +58,20 @@ func (c *draftCloser) close(ctx context.Context) error {
 		return d.explainFailure(ctx)
 	}
 
-	var trimErr error
 	trimsUnmounted := d.hasMountedExt4()
 	if !trimsUnmounted {
-		trimErr = d.trimMounted()
+		c.trimErr = d.trimMounted()
 	}
 
 	if err := c.unmountAndFlush(ctx); err != nil {
 		return err
 	}
 	if trimsUnmounted {
-		trimErr = c.trimExt4(ctx)
+		c.trimErr = c.trimExt4(ctx)
 	}
 
 	// The relay may have answered the flush so far. removeDevice fails unless a gateway confirms another one.
-	err := d.removeDevice(ctx, c.upload)
-	if err == nil && trimErr != nil && ctx.Err() == nil {
-		c.machine.log().Warn(fmt.Sprintf("cannot trim %s, so its new image may still have the content of deleted files: %v", d.Volume, trimErr))
-	}
-	return err
+	return d.removeDevice(ctx, c.upload)
 }
 
 // unmountAndFlush ends the draft's file system. It fails unless all writes have succeeded.

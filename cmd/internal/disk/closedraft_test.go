@@ -45,10 +45,16 @@ func mountedDraft(t *testing.T, kind string) (*Machine, Disk) {
 	return m, d
 }
 
+// mustClose checks that closeDraft and its trim succeed.
+func mustClose(t *testing.T, m *Machine, d Disk, o SaveOptions) {
+	t.Helper()
+	must(t, errors.Join(m.closeDraft(t.Context(), d.Name, o)))
+}
+
 // mustRefuse checks that closeDraft fails with a text, and whether it allows another try.
 func mustRefuse(t *testing.T, m *Machine, d Disk, text string, wantRetry bool) {
 	t.Helper()
-	err := m.closeDraft(t.Context(), d.Name, SaveOptions{})
+	_, err := m.closeDraft(t.Context(), d.Name, SaveOptions{})
 	_, retry := errors.AsType[retryableError](err)
 	if err == nil || !strings.Contains(err.Error(), text) || retry != wantRetry {
 		t.Fatalf("the error is %v, want %q; another try: %v, want %v", err, text, retry, wantRetry)
@@ -98,7 +104,7 @@ func TestBusyDraftGetsAnotherTry(t *testing.T) {
 			mustRefuse(t, m, d, c.want, true)
 
 			stop()
-			must(t, m.closeDraft(t.Context(), d.Name, SaveOptions{}))
+			mustClose(t, m, d, SaveOptions{})
 		})
 	}
 }
@@ -182,7 +188,7 @@ func TestSaveWaitsForASandbox(t *testing.T) {
 				stop()
 			}
 		}), nil))
-		must(t, m.closeDraft(t.Context(), d.Name, SaveOptions{CopyWait: time.Minute}))
+		mustClose(t, m, d, SaveOptions{CopyWait: time.Minute})
 	}
 }
 
@@ -203,7 +209,7 @@ func TestErrorInExt4PreventsTheSave(t *testing.T) {
 			}
 			d = mountAt(t, m, d, t.TempDir(), c.option)
 			if !c.found {
-				must(t, m.closeDraft(t.Context(), d.Name, SaveOptions{}))
+				mustClose(t, m, d, SaveOptions{})
 				return
 			}
 

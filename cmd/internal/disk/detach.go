@@ -20,19 +20,26 @@ import (
 // if the disk is unused but cannot be flushed.
 //
 // With force it neither checks for users nor flushes, so unwritten data is lost. Unwritten data
-// is also lost if another disk has taken over the volume; Detach logs a warning then. The disk of a
+// is also lost if the disk's reservation has ended; Detach logs a warning then. The disk of a
 // job is never flushed, and Detach discards its draft.
 //
 // With force, m.API may be nil. If the volume cannot be released, the disk stays without a device, and
 // Detach fails. A disposable disk goes nevertheless, because its reservation expires.
 func (m *Machine) Detach(ctx context.Context, name string, force bool) error {
+	_, err := m.DetachAndTell(ctx, name, force)
+	return err
+}
+
+// DetachAndTell is Detach for a caller that can report a loss. lost is set if the disk had been disconnected before it
+// could be flushed, unless it is read-only or disposable. Docker and Kubernetes would only repeat a call that fails.
+func (m *Machine) DetachAndTell(ctx context.Context, name string, force bool) (lost bool, err error) {
 	if !m.host().isRoot() {
-		return ErrNoRights
+		return false, ErrNoRights
 	}
 	d, err := m.Disk(name)
 	if err == nil && d.kind().isJob() && !force {
 		if err := d.checkDiscardable(ctx); err != nil {
-			return err
+			return false, err
 		}
 		force = true
 	}
@@ -41,10 +48,10 @@ func (m *Machine) Detach(ctx context.Context, name string, force bool) error {
 	}
 
 	if force {
-		return m.detachByForce(ctx, name)
+		return false, m.detachByForce(ctx, name)
 	}
 	if err := m.reviveRelay(ctx, name); err != nil {
-		return err
+		return false, err
 	}
 	return m.lockAndDetach(ctx, name, false)
 }
@@ -53,16 +60,21 @@ func (m *Machine) detachByForce(ctx context.Context, name string) error {
 	if err := m.Disconnect(ctx, name); err != nil {
 		return err
 	}
-	return m.lockAndDetach(ctx, name, true)
+	_, err := m.lockAndDetach(ctx, name, true)
+	return err
 }
 
-func (m *Machine) lockAndDetach(ctx context.Context, name string, force bool) error {
+func (m *Machine) lockAndDetach(ctx context.Context, name string, force bool) (lost bool, err error) {
 	r, err := m.open(ctx, name, false)
 	if err != nil {
-		return err
+		return false, err
 	}
 	defer r.close()
-	return m.detach(ctx, r, force)
+
+	if err := m.detach(ctx, r, force); err != nil || force {
+		return false, err
+	}
+	return r.unflushed && m.hasLastingWrites(ctx, r.disk), nil
 }
 
 // Disconnect is the part of a forced Detach that needs no cluster. It fails the disk's I/O, and unmounts it.
@@ -115,6 +127,7 @@ func (m *Machine) detach(ctx context.Context, r *record, force bool) error {
 	if err == nil && !force && r.disk.Reservation != "" {
 		// The gateway rejects a replaced disk, so flushing it would block.
 		if _, err = m.reservation(ctx, r.disk); errors.Is(err, ErrReplaced) {
+			r.disk.markFenced(m.dirOf(r.disk.Name))
 			err = cmp.Or(r.disk.driver().disconnect(r.disk), blockdevice.ErrEnded)
 		}
 		if err == nil {
@@ -123,6 +136,7 @@ func (m *Machine) detach(ctx context.Context, r *record, force bool) error {
 	}
 	d := r.disk
 	d.staged = m.Staging
+	r.unflushed = errors.Is(err, blockdevice.ErrEnded) || d.wasFenced(m.dirOf(d.Name))
 	switch {
 	case errors.Is(err, blockdevice.ErrMissing): // a killed attach or detach may have left helper processes
 		if err = d.driver().disconnect(d); err == nil && m.API != nil {
@@ -236,7 +250,7 @@ func (d Disk) removeDevice(ctx context.Context, afterFlush func(context.Context)
 	if err := d.removeReadOnlyDevices(); err != nil {
 		return err
 	}
-	if d.Encrypted && !d.hasKeeper() { // a keeper has the mapping open, which then goes at its last close
+	if d.Encrypted && !d.isHeldByKeeper() { // a keeper has the mapping open, which then goes at its last close
 		f.Close() // the kernel removes a mapping only if it is not open
 		if err := d.whenIdle(ctx, func() error { return d.removeMapping(0) }); err != nil {
 			return err

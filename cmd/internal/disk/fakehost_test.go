@@ -42,6 +42,7 @@ type fakeHost struct {
 	expires                       time.Time
 	unmarked                      bool // the cluster does not know of the local writes
 	unprivileged, unserved, ended bool
+	hasGuests                     bool     // the next image would be shared
 	busyWith                      []string // the users of the disk
 	sandboxLasts                  int      // the number of searches that find a copy of the mount
 	// fault returns the error of a step, or nil. A step that has occurred before has its count after its name.
@@ -119,10 +120,12 @@ func (h *fakeHost) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 		client.Reply
 		Reservations []client.Reservation
 		Snapshots    []client.Snapshot
-	}{client.Reply{Message: "fake"}, []client.Reservation{{UUID: "claim", File: "/cache", Draft: h.isDraft, LocalWrites: localWrites}}, []client.Snapshot{{Name: "new"}}}
+		Format       uint64
+	}{client.Reply{Message: "fake"}, []client.Reservation{{UUID: "claim", File: "/cache", Draft: h.isDraft, LocalWrites: localWrites}}, []client.Snapshot{{Name: "new"}}, 18}
 
 	var err error
 	switch action := r.FormValue("Action"); {
+	case action == "GetCaller": // the client asks for the format
 	case action == "DeleteReservation":
 		err = h.step(action, &h.has.reservation, false)
 	case !h.state().reservation:
@@ -130,6 +133,8 @@ func (h *fakeHost) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	case action == "RenewReservation": // it runs beside the steps
 		h.renewals.Add(1)
 	case action == "SaveDraft" && localWrites != (r.FormValue("Uploaded") == "true"):
+		reply.Code = client.InvalidStatus
+	case action == "SaveDraft" && h.hasGuests && r.FormValue("Untrimmed") == "true":
 		reply.Code = client.InvalidStatus
 	case action == "SaveDraft":
 		err = h.do(action)

@@ -124,6 +124,7 @@ func TestSaveRefuses(t *testing.T) {
 		"expired":        {func(h *fakeHost) { h.has.reservation = false }, "cannot save /cache: the draft has expired", remains{}},
 		"rebooted":       {func(h *fakeHost) { h.has = remains{reservation: true} }, "its device is gone", remains{}},
 		"killed helpers": {func(h *fakeHost) { h.unserved = true }, "qemu-nbd has exited", remains{}},
+		"untrimmed":      {func(h *fakeHost) { h.hasGuests = true }, "its trim has failed", remains{}}, // no trim reaches the fake mount
 		"killed keeper":  {func(h *fakeHost) { h.has.keeper = false }, "no keeper", remains{}},
 		"disconnected":   {func(h *fakeHost) { h.ended, h.unserved = true, true }, "was disconnected", remains{}},
 	} {

@@ -40,14 +40,20 @@ func loadKeeperTask(record string) (keeper.Task, error) {
 		task.Patience = d.Patience
 	}
 	if d.kind().isJob() {
-		task.WatchFailure = func(ctx context.Context) { d.shutDownAfterFailure(ctx, record) }
+		task.Watches = append(task.Watches, func(ctx context.Context) { d.shutDownAfterFailure(ctx, record) })
+	}
+	if d.needsFenceWatch() {
+		task.Watches = append(task.Watches, func(ctx context.Context) { d.disconnectWhenFenced(ctx, record) })
 	}
 	return task, nil
 }
 
 func (d Disk) keeperSocket() keeper.Socket { return keeper.Socket("/run/localsnap/keepers/" + d.ID) }
 
-func (d Disk) hasKeeper() bool { return d.Contained || d.kind().isJob() }
+func (d Disk) hasKeeper() bool { return d.isHeldByKeeper() || d.needsFenceWatch() }
+
+// isHeldByKeeper reports whether a keeper has the disk's device open.
+func (d Disk) isHeldByKeeper() bool { return d.Contained || d.kind().isJob() }
 
 // failsAsAWhole reports whether the keeper disconnects the disk after its Patience, instead of each request timing out.
 // A job must not lose single writes, because ext4 would read them as zeros. The process of a private copy with local
@@ -67,7 +73,11 @@ func (r *record) startKeeper() error {
 		return err
 	}
 
-	if err := d.host().startKeeper(d.Device, dir); err != nil {
+	var held string
+	if d.isHeldByKeeper() {
+		held = d.Device
+	}
+	if err := d.host().startKeeper(held, dir); err != nil {
 		return fmt.Errorf("start the keeper of %s: %w", d.Volume, err)
 	}
 	if d.Contained {

@@ -35,6 +35,8 @@ type record struct {
 
 	// blank is set while the volume is marked Formatting and known to be empty, but for a complete LUKS header.
 	blank bool
+
+	unflushed bool // detach has found that the device was disconnected before its flush
 }
 
 func (m *Machine) dirOf(name string) string {

@@ -138,6 +138,8 @@ func (m *Machine) reservation(ctx context.Context, d Disk) (client.Reservation, 
 	switch {
 	case client.Refused(err, client.NotExist):
 		return client.Reservation{}, cmp.Or(m.checkCluster(ctx, d), d.replaced())
+	case m.showsEnd(ctx, d, err):
+		return client.Reservation{}, d.replaced()
 	case err != nil:
 		return client.Reservation{}, err
 	case len(reply.Reservations) != 1:
@@ -200,6 +202,9 @@ func (m *Machine) release(ctx context.Context, d Disk) error {
 	}
 	if d.Reservation != "" {
 		err := callNoReply(ctx, m, m.API.DeleteReservation, client.DeleteReservationRequest{User: m.User, UUID: d.Reservation})
+		if m.showsEnd(ctx, d, err) { // the purge of the user, or the expiry, deletes a copy
+			return nil
+		}
 		if err != nil {
 			return err
 		}

@@ -27,7 +27,8 @@ func (m *Machine) Save(ctx context.Context, name string) (client.Snapshot, error
 }
 
 // SaveWith trims, unmounts and flushes the disk of a draft, and uploads its local writes, if any. It then makes the
-// content the newest image, which it returns. If the trim fails, it only warns.
+// content the newest image, which it returns. If the trim fails, the save fails if the image would have guests.
+// Otherwise it warns.
 //
 // After ErrInUse, the disk is still mounted and watched. After any other error it is gone, and so is the draft. A save
 // succeeds only if the mount that Mount has created still exists, no other disk shares its directory, the kernel has
@@ -100,20 +101,25 @@ func (m *Machine) save(ctx context.Context, r *record, o SaveOptions) (client.Sn
 	} else if err != nil {
 		return client.Snapshot{}, err
 	}
-	if err := m.closeDraft(ctx, r.disk.Name, o); err != nil {
+	trimErr, err := m.closeDraft(ctx, r.disk.Name, o)
+	if err != nil {
 		return client.Snapshot{}, err
 	}
 	if ctx.Err() != nil {
 		return client.Snapshot{}, context.Cause(ctx)
 	}
 
-	request := client.SaveDraftRequest{User: m.User, UUID: r.disk.Reservation, Uploaded: r.disk.writesLocally()}
+	request := client.SaveDraftRequest{User: m.User, UUID: r.disk.Reservation, Uploaded: r.disk.writesLocally(), Untrimmed: trimErr != nil}
 	reply, err := call(ctx, &patient, m.API.SaveDraft, request)
 	switch {
+	case err != nil && trimErr != nil:
+		return client.Snapshot{}, fmt.Errorf("its trim has failed (%v): %w", trimErr, err)
 	case err != nil:
 		return client.Snapshot{}, err
 	case len(reply.Snapshots) != 1:
 		return client.Snapshot{}, fmt.Errorf("the server returned %d images, want one", len(reply.Snapshots))
+	case trimErr != nil:
+		m.log().Warn(fmt.Sprintf("cannot trim %s, so do not share its new image, which may have the content of deleted files: %v", r.disk.Volume, trimErr))
 	}
 	return reply.Snapshots[0], nil
 }

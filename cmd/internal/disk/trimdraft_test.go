@@ -96,7 +96,7 @@ func TestSaveTrimsDeletedFiles(t *testing.T) {
 				t.Fatal("the deleted files are gone before the save")
 			}
 
-			must(t, m.closeDraft(t.Context(), d.Name, SaveOptions{}))
+			mustClose(t, m, d, SaveOptions{})
 			if private, public := countRows(t, image, "private"), countRows(t, image, "public"); private != 0 || public != 65*8 {
 				t.Errorf("the image has %d blocks of deleted files, and %d of others", private, public)
 			}

@@ -46,7 +46,7 @@ func (m *Machine) Watch(ctx context.Context) error {
 }
 
 // WatchFuse disconnects Fuse disks that have lost their reservation, until ctx is done. It checks once per
-// period. Without it, their I/O waits for Disk.Patience, and their users cannot even be killed.
+// period. It also covers the disks whose keeper has ended with its container. Their I/O would wait for Disk.Patience.
 func (m *Machine) WatchFuse(ctx context.Context, period time.Duration) {
 	for sleep.For(ctx, period) == nil {
 		disks, err := m.records()
@@ -326,5 +326,6 @@ func (m *Machine) failIfReplaced(ctx context.Context, d Disk, refused error) err
 		return err
 	}
 	d.storeCause(errors.New(d.expiry()))
+	d.markFenced(m.dirOf(d.Name))
 	return errors.Join(d.replaced(), d.driver().disconnect(d))
 }

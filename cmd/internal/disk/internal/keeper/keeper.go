@@ -1,9 +1,10 @@
-// Package keeper runs a background process that holds files of one disk open. It is not on the I/O path. Two kinds of disks
-// have one:
+// Package keeper runs a background process that watches one disk, or holds its files open. It is not on the I/O path. Three kinds
+// of disks have one:
 //
 //   - In a container, the keeper holds the device, which the kernel removes at its last close.
 //   - For a job, the keeper notices when the disk stalls or fails. For a draft, it also notices each write that fails
 //     (writewatch.go). Only then does it keep the mount open.
+//   - For a FUSE disk, the keeper notices when the gateway will never serve the disk again. For that it holds no file.
 //
 // The keeper is this executable, started with keeperFlag. It listens on a Unix socket. Each connection carries one
 // request, and the reply is a line with the text of an error, or an empty line.
@@ -73,8 +74,8 @@ type Task struct {
 	Transport  func() (string, error)
 	Disconnect func(cause error) error
 
-	// WatchFailure, unless it is nil, runs beside the keeper's own work, until ctx ends.
-	WatchFailure func(ctx context.Context)
+	// Watches run beside the keeper's own work, until ctx ends.
+	Watches []func(ctx context.Context)
 }
 
 // Main runs this process as a keeper if it was started as one, and then does not return. load receives the
@@ -93,9 +94,13 @@ func Main(load func(argument string) (Task, error)) {
 // A Socket is the path of the Unix socket on which a keeper listens.
 type Socket string
 
-// Start starts a keeper that holds a device open, and waits until it is ready.
+// Start starts a keeper that holds a device open, unless path is empty, and waits until it is ready.
 func Start(path, argument string) error {
-	device, err := os.OpenFile(path, os.O_RDONLY|unix.O_DIRECT, 0)
+	flags := os.O_RDONLY | unix.O_DIRECT
+	if path == "" {
+		path, flags = os.DevNull, os.O_RDONLY
+	}
+	device, err := os.OpenFile(path, flags, 0)
 	if err != nil {
 		return err
 	}
@@ -194,8 +199,8 @@ func runKeeper(load func(string) (Task, error)) error {
 	if task.Patience != 0 {
 		go k.watch(ctx, task, k.device)
 	}
-	if task.WatchFailure != nil {
-		go task.WatchFailure(ctx)
+	for _, watch := range task.Watches {
+		go watch(ctx)
 	}
 	fmt.Println()
 

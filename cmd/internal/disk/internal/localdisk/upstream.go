@@ -74,6 +74,12 @@ func (u *upstream) replaceConnection(ctx context.Context) error {
 	})
 }
 
+// A permanentError is a dialer's refusal that another attempt would get too.
+type permanentError interface {
+	error
+	Permanent()
+}
+
 // open makes one attempt to connect.
 func (u *upstream) open(ctx context.Context, number uint64) (*nbd.Remote, error) {
 	export := fmt.Sprintf("%s//io-timeout=%d", u.options.Export, uint32(math.MaxUint32)) // do limits the wait for space
@@ -83,7 +89,8 @@ func (u *upstream) open(ctx context.Context, number uint64) (*nbd.Remote, error)
 	}
 
 	u.outage.Store(&err)
-	if errors.Is(err, nbd.ErrUnknownExport) {
+	_, refusesToken := errors.AsType[permanentError](err) // as after the deletion of its user
+	if refusesToken || errors.Is(err, nbd.ErrUnknownExport) {
 		if ended := u.options.ConfirmEnd(ctx); ended != nil {
 			return nil, ended
 		}
