@@ -222,6 +222,8 @@ func TestDoctorAdviceWorks(t *testing.T) {
 	o.flags = []string{"--socket=" + filepath.Join(dir, "dev", "server1", "admin.sock")}
 	secret := strings.TrimSpace(o.run(append(o.cover("localsnap token create %s --expires %dd", "k8s")[:4], "90d")...))
 	o.follow("localsnap token revoke %s", fmt.Sprintf("%.8x", sha256.Sum256([]byte(secret))))
+	secret = strings.TrimSpace(o.run("token", "create", "cloud", "--expires", "90d", "--for-users=t-*"))
+	o.follow("localsnap token revoke %s --keep-issued", fmt.Sprintf("%.8x", sha256.Sum256([]byte(secret))))
 	o.follow("localsnap cluster accept-access")
 
 	for command := range o.untried {

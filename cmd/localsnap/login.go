@@ -29,8 +29,9 @@ type loginCmd struct {
 }
 
 func (*loginCmd) Help() string {
-	return `Later commands use the saved login, unless flags or variables select a cluster, or this machine has its own. It is stored in
-~/.config/localsnap: delete that directory to log out. To attach, import or export on a machine outside the cluster, your token needs --data. For example:
+	return `Later commands use the saved login, unless flags or variables select a cluster, or this machine has its own. Root's login to
+another cluster therefore fails on a node. The login is stored in ~/.config/localsnap: delete that directory to log out.
+To attach, import or export on a machine outside the cluster, your token needs --data. For example:
 
   localsnap login ann.invitation`
 }
@@ -91,10 +92,53 @@ func (c *loginCmd) save(ctx context.Context, invitation client.Invitation, path 
 		if _, err := a.connect(); err != nil {
 			return err
 		}
-		who, err = get(ctx, a, a.api.GetCaller, client.CallerRequest{})
-		return err
+		if who, err = get(ctx, a, a.api.GetCaller, client.CallerRequest{}); err != nil {
+			return err
+		}
+		return checkLoginIsUsed(ctx, setup.Installed(), a, who.Cluster)
 	})
 	return who, err
+}
+
+// checkLoginIsUsed fails if root logs in to the cluster of invited, but its commands would go to another cluster that
+// this machine belongs to. They would change that one with an administrator's rights.
+func checkLoginIsUsed(ctx context.Context, here setup.Dirs, invited *access, cluster string) error {
+	if os.Geteuid() != 0 {
+		return nil
+	}
+
+	own := &access{Timeout: ownClusterTimeout, err: io.Discard}
+	own.Socket, _, own.noServer = nearest(here.ServerSocket(), nil)
+	if own.noServer != nil {
+		own.useJoined(here)
+	}
+
+	isOther := hasOtherCluster(here, invited.Servers)
+	if own.noServer == nil {
+		if id := own.clusterID(ctx); id != "" {
+			isOther = id != cluster
+		}
+	}
+	if !isOther {
+		return nil
+	}
+
+	servers := strings.Join(invited.endpoints(), ",")
+	return fmt.Errorf("this machine belongs to another cluster, and root's commands would use that one and ignore the login, so nothing was saved. "+
+		"To reach %s, log in on another machine, or give each command --servers %s --token-file FILE, with a token from localsnap token create. "+
+		"If that cluster has a CA of its own, also give --tls DIR, with its %s", plain(servers), argument(servers), login.CAFile)
+}
+
+// ownClusterTimeout is how long login waits for the ID of this machine's cluster.
+const ownClusterTimeout = 3 * time.Second
+
+// clusterID returns the ID of the cluster at the selected socket or servers, or "" if that does not reply.
+func (a *access) clusterID(ctx context.Context) string {
+	if _, err := a.connect(); err != nil {
+		return ""
+	}
+	who, _ := get(ctx, a, a.api.GetCaller, client.CallerRequest{})
+	return who.Cluster
 }
 
 // describeLogin names the cluster and the token of the saved login, or returns "" if there is none.

@@ -1,12 +1,22 @@
 package main
 
 import (
+	"encoding/json"
+	"fmt"
 	"io"
+	"net"
+	"net/http"
+	"net/http/httptest"
+	"os"
+	"path/filepath"
 	"strings"
 	"testing"
 
 	"github.com/localsnap/localsnap/api/client"
+	"github.com/localsnap/localsnap/cluster/address"
 	"github.com/localsnap/localsnap/cmd/internal/apitest"
+	"github.com/localsnap/localsnap/cmd/internal/setup"
+	"github.com/localsnap/localsnap/integration/testkit/testneed"
 	"github.com/localsnap/localsnap/integration/testkit/tier"
 )
 
@@ -44,4 +54,32 @@ func TestProgramOpensInvitationAndLogin(t *testing.T) {
 	if f := left.FileInfos[0]; f.User != "ann" || f.Status != client.FileDone {
 		t.Errorf("the clone is %+v", f)
 	}
+}
+
+func TestRootsLoginOnANodeMustTakeEffect(t *testing.T) {
+	testneed.Root(t)
+	t.Parallel()
+	invited := &access{Servers: []address.Server{{HostPort: address.Loopback(1)}}}
+	here := setup.Dirs{ConfigDir: t.TempDir(), DataDir: t.TempDir()}
+	expect := func(scene, cluster string, refused bool) {
+		t.Helper()
+		err := checkLoginIsUsed(t.Context(), here, invited, cluster)
+		if namesWayIn := strings.Contains(fmt.Sprint(err), "--servers 127.0.0.1:1 "); namesWayIn != refused || !refused && err != nil {
+			t.Errorf("%s: %v", scene, err)
+		}
+	}
+	expect("on a machine without a cluster", "other", false)
+
+	mustSucceed(t, os.Mkdir(filepath.Dir(here.ServerSocket()), 0o700))
+	expect("while the node's server is down", "other", true)
+
+	socket, err := net.Listen("unix", here.ServerSocket())
+	mustSucceed(t, err)
+	node := &httptest.Server{Listener: socket, Config: &http.Server{Handler: http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
+		json.NewEncoder(w).Encode(client.CallerReply{Reply: client.Reply{Message: "well"}, Cluster: "own"})
+	})}}
+	node.Start()
+	defer node.Close()
+	expect("to another cluster", "other", true)
+	expect("to the node's cluster, at another address", "own", false)
 }

@@ -3,23 +3,18 @@ package main
 import (
 	"cmp"
 	"context"
-	"crypto/sha256"
 	"errors"
 	"fmt"
 	"io"
 	"net/url"
 	"os"
 	"slices"
-	"strings"
-
-	"github.com/dustin/go-humanize/english"
 
 	"github.com/localsnap/localsnap/api/client"
 	"github.com/localsnap/localsnap/cmd/internal/login"
 	"github.com/localsnap/localsnap/cmd/internal/setup"
 	"github.com/localsnap/localsnap/cmd/role"
 	"github.com/localsnap/localsnap/fsm"
-	"github.com/localsnap/localsnap/internal/vip"
 )
 
 type tokenCmd struct {
@@ -88,9 +83,6 @@ func (c *tokenCreate) request(hash string) client.CreateTokenRequest {
 func (c *tokenCreate) Run(ctx context.Context, a *access) error {
 	if err := c.warnFirst(ctx, a); err != nil {
 		return err
-	}
-	if who, err := get(ctx, a, a.api.GetCaller, client.CallerRequest{}); err == nil && who.Expires != 0 { // an error recurs below
-		fmt.Fprintln(a.err, "note: the new token expires with your own at the latest, at", timeText(who.Expires))
 	}
 	if c.Invite {
 		return c.invite(ctx, a)
@@ -218,87 +210,4 @@ func tokenKind(t client.Token) string {
 		return "session"
 	}
 	return "token"
-}
-
-type tokenRevoke struct {
-	Hash string `arg:"" help:"Hash of the token, a unique prefix of that, or the token itself."`
-
-	WithIssued bool `help:"Also revoke the tokens that this token has issued for its tenants, even if it is already revoked. Use it after a theft."`
-}
-
-func (c *tokenRevoke) Validate() error {
-	if c.Hash == "" { // probably an unset shell variable; it would match every hash
-		return errors.New("the token hash is empty (localsnap token list shows the hashes)")
-	}
-	return nil
-}
-
-func (c *tokenRevoke) Run(ctx context.Context, a *access) error {
-	reply, err := get(ctx, a, a.api.ListTokens, client.ListTokensRequest{})
-	if err != nil {
-		return err
-	}
-	watch, _ := get(ctx, a, a.api.GetWatch, client.WatchRequest{}) // on failure, only valid tokens are found
-	for _, t := range watch.Tokens {
-		listed := slices.ContainsFunc(reply.Tokens, func(valid client.Token) bool { return valid.Hash == t.Hash })
-		if !listed { // it has expired, and doctor reports it until it is revoked
-			reply.Tokens = append(reply.Tokens, t)
-		}
-	}
-	if c.WithIssued {
-		reply.Tokens = append(reply.Tokens, revokedIssuers(reply.Tokens)...)
-	}
-	hashOfSecret := fmt.Sprintf("%x", sha256.Sum256([]byte(c.Hash)))
-	var found []client.Token
-	var ofUser []string // the commands for a user whose name was given instead of a hash
-	for _, t := range reply.Tokens {
-		if t.User == c.Hash {
-			ofUser = append(ofUser, fmt.Sprintf("\n  localsnap token revoke %.16s", argument(t.Hash)))
-		}
-		if strings.HasPrefix(t.Hash, c.Hash) || t.Hash == hashOfSecret {
-			found = append(found, t)
-		}
-	}
-	if len(ofUser) > 0 { // a name such as "ada" can also begin the hash of another user's token
-		return fmt.Errorf("%s is a user, and this command takes a hash. To revoke that user's tokens:%s", word(c.Hash), strings.Join(ofUser, ""))
-	}
-	if len(found) != 1 {
-		return fmt.Errorf("hash prefix %.16q matches %d tokens; see localsnap token list", c.Hash, len(found))
-	}
-
-	a.api.Warn = nil // the command reports the same below, in full
-	if err := tell(ctx, a, a.api.RevokeToken, client.RevokeTokenRequest{Hash: found[0].Hash, WithIssued: c.WithIssued}); err != nil {
-		return err
-	}
-	if plainClient := found[0].PlainClient; plainClient != "" {
-		return errors.New(vip.StillAdmitted(plain(plainClient)))
-	}
-
-	issued := slices.DeleteFunc(reply.Tokens, func(t client.Token) bool { return t.Issuer != found[0].Hash })
-	if c.WithIssued {
-		return a.say(found[0], "revoked token %s, and %s that it has issued", found[0].Hash[:16], english.Plural(len(issued), "token", ""))
-	}
-	if len(issued) > 0 {
-		fmt.Fprintf(a.err, "warning: the following tokens that it has issued remain valid; after a theft, run localsnap token revoke %.16s --with-issued\n", argument(found[0].Hash))
-		if err := printTokens(a.err, issued); err != nil {
-			return err
-		}
-	}
-	return a.say(found[0], "revoked a %s of %s", tokenKind(found[0]), found[0].User)
-}
-
-// revokedIssuers returns a token with only a hash for each issuer that is missing among tokens.
-func revokedIssuers(tokens []client.Token) (issuers []client.Token) {
-	known := make(map[string]bool)
-	for _, t := range tokens {
-		known[t.Hash] = true
-	}
-
-	for _, t := range tokens {
-		if t.Issuer != "" && !known[t.Issuer] {
-			issuers = append(issuers, client.Token{Hash: t.Issuer})
-			known[t.Issuer] = true
-		}
-	}
-	return issuers
 }

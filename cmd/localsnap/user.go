@@ -7,6 +7,8 @@ import (
 	"os"
 	"slices"
 
+	"github.com/dustin/go-humanize/english"
+
 	"github.com/localsnap/localsnap/api/client"
 )
 
@@ -81,6 +83,9 @@ type userDisable struct {
 	Yes  bool   `help:"Do not ask if the user has disks."`
 
 	CertificateOnly bool `help:"Accept a name that localsnap user list does not show, because the user has only a certificate."`
+
+	WithIssued bool `xor:"issued" help:"Also revoke the tokens that the user has issued as a manager. Use it after a theft."`
+	KeepIssued bool `xor:"issued" help:"Leave those tokens valid. Without either flag, the command disables the user, names them, and exits with 1."`
 }
 
 func (*userDisable) Help() string {
@@ -116,7 +121,47 @@ func (c *userDisable) Run(ctx context.Context, a *access) error {
 		return err
 	}
 	u.Disabled = true
-	return a.say(userWithDisks{u, effects.Disks}, "disabled %s; to undo: localsnap user enable %s", c.Name, argument(c.Name))
+	if err := a.say(userWithDisks{u, effects.Disks}, "disabled %s; to undo: localsnap user enable %s", c.Name, argument(c.Name)); err != nil {
+		return err
+	}
+	return c.settleTokens(ctx, a)
+}
+
+// settleTokens revokes or reports the tokens that the disabled user has created for others.
+func (c *userDisable) settleTokens(ctx context.Context, a *access) error {
+	listed, err := get(ctx, a, a.api.ListTokens, client.ListTokensRequest{})
+	if err != nil {
+		return fmt.Errorf("%s is disabled, but the tokens that it has issued may remain valid, so repeat the command: %w", word(c.Name), err)
+	}
+
+	isOwn := func(t client.Token) bool { return t.User == c.Name }
+	own := slices.DeleteFunc(slices.Clone(listed.Tokens), func(t client.Token) bool { return !isOwn(t) })
+	others := slices.DeleteFunc(listed.Tokens, isOwn)
+	if err := a.nameYoungerTokens(own, others); err != nil {
+		return err
+	}
+
+	switch issued := issuedBy(own, others); {
+	case c.KeepIssued:
+		return nil
+	case c.WithIssued:
+		return c.revoke(ctx, a, issued)
+	default:
+		return a.reportIssued(issued, "localsnap user disable "+argument(c.Name)+" --with-issued")
+	}
+}
+
+// revoke revokes the issued tokens one by one, so that the user's own tokens stay for user enable.
+func (c *userDisable) revoke(ctx context.Context, a *access, issued []client.Token) error {
+	for _, t := range issued {
+		err := tell(ctx, a, a.api.RevokeToken, client.RevokeTokenRequest{Hash: t.Hash})
+		if err != nil && !client.Refused(err, client.NotExist) {
+			return fmt.Errorf("%s is disabled, but some tokens that it has issued remain valid, so repeat the command: %w", word(c.Name), err)
+		}
+	}
+
+	fmt.Fprintf(a.err, "note: revoked %s that %s has issued\n", english.Plural(len(issued), "token", ""), word(c.Name))
+	return nil
 }
 
 func printDisableEffects(w io.Writer, effects client.CheckDisableUserReply) {

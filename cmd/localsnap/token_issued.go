@@ -1,0 +1,68 @@
+package main
+
+import (
+	"context"
+	"fmt"
+	"slices"
+
+	"github.com/dustin/go-humanize/english"
+
+	"github.com/localsnap/localsnap/api/client"
+)
+
+// A thief can use a stolen token to create others, which outlive it. token revoke and user disable therefore end the
+// access first, and then report those tokens. The cluster records the issuer only of a token that a manager has issued.
+// For an administrator's token, each younger token is a suspect.
+
+// tokensAfter returns the valid tokens other than ended. It lists them again, because a thief may have created one since
+// the list before. If that fails, as it does for a caller who has revoked its own token, it uses before.
+func (a *access) tokensAfter(ctx context.Context, ended, before []client.Token) []client.Token {
+	tokens := before
+	if mayCreate := slices.ContainsFunc(ended, createsTokens); mayCreate {
+		now, err := get(ctx, a, a.api.ListTokens, client.ListTokensRequest{})
+		if err == nil {
+			tokens = now.Tokens
+		} else {
+			a.warn("cannot list the tokens again, so this command does not know those of the last moment: " + errorText(err))
+		}
+	}
+
+	return slices.DeleteFunc(slices.Clone(tokens), func(t client.Token) bool {
+		return slices.ContainsFunc(ended, func(e client.Token) bool { return e.Hash == t.Hash })
+	})
+}
+
+func createsTokens(t client.Token) bool { return !t.ReadOnly && (t.Admin || t.ForUsers != "") }
+
+// issuedBy returns those tokens that one of issuers has issued.
+func issuedBy(issuers, tokens []client.Token) []client.Token {
+	return slices.DeleteFunc(slices.Clone(tokens), func(t client.Token) bool {
+		return !slices.ContainsFunc(issuers, func(issuer client.Token) bool { return issuer.Hash == t.Issuer })
+	})
+}
+
+// reportIssued names the issued tokens that remain valid. If there are any, it returns an error with the command that revokes them.
+func (a *access) reportIssued(issued []client.Token, command string) error {
+	if len(issued) == 0 {
+		return nil
+	}
+
+	if err := printTokens(a.err, issued); err != nil {
+		return err
+	}
+	return fmt.Errorf("the access has ended, but %s that it has issued %s valid: after a theft, run %s; to keep them, use --keep-issued",
+		english.Plural(len(issued), "token", ""), english.PluralWord(len(issued), "remains", "remain"), command)
+}
+
+// nameYoungerTokens names those remaining tokens that an administrator's token among ended may have created.
+func (a *access) nameYoungerTokens(ended, remaining []client.Token) error {
+	younger := slices.DeleteFunc(slices.Clone(remaining), func(t client.Token) bool {
+		return !slices.ContainsFunc(ended, func(e client.Token) bool { return e.Admin && createsTokens(e) && e.Time <= t.Time })
+	})
+	if len(younger) == 0 {
+		return nil
+	}
+
+	a.warn("an administrator's token can create others, and these younger ones remain valid; after a theft, revoke each that you do not know")
+	return printTokens(a.err, younger)
+}
