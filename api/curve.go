@@ -16,6 +16,7 @@ import (
 	"github.com/localsnap/localsnap/api/internal/actions"
 	"github.com/localsnap/localsnap/api/internal/apierror"
 	"github.com/localsnap/localsnap/api/internal/arguments"
+	"github.com/localsnap/localsnap/internal/warning"
 )
 
 // headerWarnings carries a follower's warnings to the leader, which receives neither the body nor the original query.
@@ -34,7 +35,7 @@ type curveCall struct {
 func (s *service) serveCurve(w http.ResponseWriter, r *http.Request, _ httprouter.Params) {
 	query := queryOf(r)
 	c := &curveCall{http: r, hasBody: hasBody(w, r)}
-	c.warnings = cmp.Or(r.Header.Get(headerWarnings), actions.JoinWarnings(c.warnOfBody(), warnOfPlus(query, arguments.FormEncoded(query))))
+	c.warnings = cmp.Or(r.Header.Get(headerWarnings), warning.Join(c.warnOfBody(), warnOfPlus(query, arguments.FormEncoded(query))))
 	s.serve(w, r, c)
 }
 
@@ -53,7 +54,7 @@ func (s *service) serveAction(w http.ResponseWriter, r *http.Request, route http
 	r = r.Clone(r.Context())
 	r.URL.RawQuery = "Action=" + url.QueryEscape(action) + "&Version=" + currentVersion + "&" + numberLists(action, given)
 	c := &curveCall{http: r, named: action, hasBody: hasBody(w, r)}
-	c.warnings = actions.JoinWarnings(c.warnOfBody(), ofPlus)
+	c.warnings = warning.Join(c.warnOfBody(), ofPlus)
 	s.serve(w, r, c)
 }
 
@@ -95,13 +96,11 @@ func hasBody(w http.ResponseWriter, r *http.Request) bool {
 	return err != io.EOF
 }
 
-const bodyAdvice = "this path reads only the query, so send a form or JSON to /api/ACTION"
-
 func (c *curveCall) warnOfBody() string {
 	if !c.hasBody {
 		return ""
 	}
-	return "ignored body: " + bodyAdvice
+	return warning.IgnoredBody.With()
 }
 
 // warnOfPlus names the parameters whose values contain a "+", or returns "".
@@ -117,9 +116,9 @@ func warnOfPlus(query string, readAsSpace bool) string {
 	case len(names) == 0:
 		return ""
 	case readAsSpace:
-		return "ambiguous + was read as a space (send %2B for a plus sign) in: " + arguments.ListNames(names)
+		return warning.PlusAsSpace.With(arguments.ListNames(names))
 	}
-	return "ambiguous + was read as a plus sign (send %20 for a space) in: " + arguments.ListNames(names)
+	return warning.PlusAsPlus.With(arguments.ListNames(names))
 }
 
 func (c *curveCall) decode(now time.Time) (actions.Request, error) {
@@ -130,10 +129,10 @@ func (c *curveCall) decode(now time.Time) (actions.Request, error) {
 
 	r, err := actions.ParseCurve(arguments.ParseCurve(query), now)
 	if known := r.Action.Name != ""; known && c.hasBody && r.Action.IsStrict() {
-		return r, apierror.New(client.BadRequest, "%s takes no body: %s", r.Action.Name, bodyAdvice)
+		return r, apierror.New(client.BadRequest, "%s takes no body here: send its parameters in the query, or send a form or JSON to /api/%[1]s", r.Action.Name)
 	}
 
-	r.Warnings = actions.JoinWarnings(r.Warnings, c.warnings)
+	r.Warnings = warning.Join(r.Warnings, c.warnings)
 	if err != nil {
 		return r, err
 	}

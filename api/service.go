@@ -25,6 +25,7 @@ import (
 	"github.com/localsnap/localsnap/api/retry"
 	"github.com/localsnap/localsnap/chunkserver/trace"
 	"github.com/localsnap/localsnap/chunkserver/wire/identity"
+	"github.com/localsnap/localsnap/internal/warning"
 )
 
 const (
@@ -259,7 +260,7 @@ func (s *service) answer(w http.ResponseWriter, status int, id, warnings string,
 		}
 		reply = &client.Reply{Code: failure.Code, Detail: failure.Detail, Repeated: failure.Repeated, Suspended: failure.Suspended, DeletedUser: failure.DeletedUser}
 	}
-	reply.Head().Warnings = actions.JoinWarnings(warnings, reply.Head().Warnings)
+	reply.Head().Warnings = warning.Join(warnings, reply.Head().Warnings)
 	s.write(w, status, id, reply)
 	return reply.Head().Code
 }

@@ -2,13 +2,13 @@ package fsm
 
 import (
 	"fmt"
-	"slices"
 	"strings"
 	"time"
 
 	"github.com/google/uuid"
 
 	"github.com/localsnap/localsnap/internal/bytesize"
+	"github.com/localsnap/localsnap/internal/warning"
 )
 
 // A Clone may find a clone of the same source at its destination. The rule for used names (repeat.go) judges the content
@@ -69,8 +69,7 @@ func (c Clone) repeat(s *State, t Task, schedule *Schedule) (any, error) {
 	}
 
 	ofSettings := warnOfKeptSettings(v, append(lacking, c.harmlessDifferences(s, v)...))
-	warnings := slices.DeleteFunc([]string{ofContent, ofSettings}, func(w string) bool { return w == "" })
-	t.Warning = strings.Join(warnings, "; ")
+	t.Warning = warning.Join(ofContent, ofSettings)
 	return t, nil
 }
 
@@ -164,5 +163,5 @@ func warnOfKeptSettings(v Volume, differences []string) string {
 	if len(differences) == 0 {
 		return ""
 	}
-	return v.Path + " already exists and keeps its settings: it " + strings.Join(differences, " and ")
+	return warning.KeptSettings.With(v.Path, strings.Join(differences, " and "))
 }

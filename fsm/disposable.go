@@ -7,6 +7,7 @@ import (
 	"github.com/google/uuid"
 
 	"github.com/localsnap/localsnap/internal/phrase"
+	"github.com/localsnap/localsnap/internal/warning"
 )
 
 // A disposable clone expires even if it has clients or snapshots, because a crashed job leaves both behind.
@@ -36,11 +37,10 @@ func (v *Volume) adopt(usual any) any {
 	}
 	v.Expiry.Disposable, v.Expiry.Private, v.Expiry.Fencing = false, false, false
 
-	warning := v.Path + phrase.Adopted
 	if v.Expiry.At != 0 {
-		warning += ", but still has its expiry time: to keep it, use localsnap clone expire --never"
+		return Adoption{warning.AdoptedButExpires.With(v.Path)}
 	}
-	return Adoption{warning}
+	return Adoption{warning.Adopted.With(v.Path)}
 }
 
 // removeExpiry is like adopt, but also removes the time.

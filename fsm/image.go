@@ -8,6 +8,7 @@ import (
 
 	"github.com/localsnap/localsnap/chunkserver/chunk"
 	"github.com/localsnap/localsnap/internal/quote"
+	"github.com/localsnap/localsnap/internal/warning"
 )
 
 // An image is a user snapshot from which jobs start. Any volume can have images. An image volume keeps its content
@@ -273,7 +274,7 @@ func (c ConvertFromImages) apply(s *State) (any, error) {
 	if hasContent || s.Format() < cleanHeadFormat {
 		return nil, nil
 	}
-	return imageWarning(v.Path + " had no image, so it has no saved content"), nil
+	return imageWarning(warning.NoImage.With(v.Path)), nil
 }
 
 // checkPendingImages returns an error if the activation of v cannot make it an image volume, although it should.

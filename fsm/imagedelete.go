@@ -2,12 +2,12 @@ package fsm
 
 import (
 	"cmp"
-	"fmt"
 	"slices"
 
 	"github.com/google/uuid"
 
 	"github.com/localsnap/localsnap/internal/quote"
+	"github.com/localsnap/localsnap/internal/warning"
 )
 
 // The newest image of an image volume is the volume's content, the base of the next draft, and the source of the next
@@ -38,14 +38,14 @@ func (s *State) succeedImage(deleted Snapshot) imageWarning {
 	case hasImage:
 		s.cleanHead(v.ID)
 	case !deleted.Doubtful:
-		warnings = append(warnings, "it was the last image, "+s.keepLastImage(v, deleted))
+		warnings = append(warnings, s.keepLastImage(v, deleted))
 	case len(s.userSnapshots(v)) == 0:
-		warnings = append(warnings, "it was the last image, and was not confirmed, so the volume does not keep its content")
+		warnings = append(warnings, warning.LastImageUnconfirmed.With())
 	}
 
 	draft, _ := s.WritingDisk(v.ID)
 	if draft.Draft.Base == deleted.Name {
-		warnings = append(warnings, fmt.Sprintf("a running job has begun from it and can still save, unless you run localsnap reservation delete disk:%s", draft.UUID))
+		warnings = append(warnings, warning.DraftOfDeletedImage.With(draft.UUID.String()))
 	}
 	warnings = append(warnings, s.succeedGuests(v, deleted)...)
 	return imageWarning(shareWarning(deleted, warnings...))
@@ -57,7 +57,7 @@ func (s *State) keepLastImage(v Volume, deleted Snapshot) (outcome string) {
 	switch {
 	case v.Image.Revived:
 		v.Image.Doubtful = true // or the next move or conversion would empty the head
-		outcome = "and the metadata was restored, so the volume awaits localsnap image confirm again"
+		outcome = warning.LastImageInDoubt.With()
 	case s.mayCleanHead(v):
 		s.resetHead(&v, deleted)
 		v.Image.Kept = true
@@ -67,9 +67,9 @@ func (s *State) keepLastImage(v Volume, deleted Snapshot) (outcome string) {
 		if v.Trash != nil {
 			remedy = "restore the volume, and run localsnap image disable " + quote.Argument(v.Trash.Path)
 		}
-		outcome = "so jobs and backups find no content, and the next draft erases the volume: to keep the content, " + remedy
+		outcome = warning.LastImageKept.With(remedy)
 	default:
-		outcome = "and a job is using the volume, so the volume is empty unless that job saves"
+		outcome = warning.LastImageInUse.With()
 	}
 	put(s, v)
 	return outcome
@@ -81,8 +81,7 @@ func (s *State) warnOfUnshare(n Snapshot, rest Share) string {
 	if lost == "" || !s.withdrawsImage(n) {
 		return ""
 	}
-	return "it is the newest image, so later saves are no longer shared with " + lost + ", and still build on its content: " +
-		"to withdraw a bad image, run localsnap snapshot delete --deferred " + quote.Argument(n.Path+"@"+n.Name)
+	return warning.UnsharedNewestImage.With(lost, quote.Argument(n.Path+"@"+n.Name))
 }
 
 func (c Delete) includesImages(v Volume) bool { return c.Images && v.Image.On && v.Trash == nil }

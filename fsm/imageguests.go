@@ -4,6 +4,7 @@ import (
 	"slices"
 
 	"github.com/localsnap/localsnap/internal/quote"
+	"github.com/localsnap/localsnap/internal/warning"
 )
 
 // A saved image inherits the guests of the newest image. An older image becomes the newest when its successor is
@@ -77,12 +78,10 @@ func (s *State) succeedGuests(v Volume, deleted Snapshot) (warnings []string) {
 		return nil
 	}
 	if s.Format() < heirsFormat {
-		return []string{"the next save takes its guests from an older image, so it is also shared with " + former +
-			", unless you give it --with or run localsnap snapshot unshare on that image"}
+		return []string{warning.GuestsOfOlderImageReturn.With(former)}
 	}
 
 	s.limitHeirs(&previous, deleted)
 	put(s, previous)
-	return []string{"the older image " + previous.Name + " is also shared with " + former + ", but later saves are not: to include a guest again, " +
-		"name it in localsnap snapshot share " + quote.Argument(v.Path+"@"+previous.Name)}
+	return []string{warning.GuestsOfOlderImage.With(previous.Name, former, quote.Argument(v.Path+"@"+previous.Name))}
 }

@@ -7,7 +7,7 @@ import (
 
 	"github.com/dustin/go-humanize/english"
 
-	"github.com/localsnap/localsnap/internal/quote"
+	"github.com/localsnap/localsnap/internal/warning"
 )
 
 // A manager's token acts for its tenants: the users whose names begin with Token.Prefix. Package access decides which
@@ -124,7 +124,7 @@ func (s *State) warnOfTenants(t Token) any {
 	if len(tenants) == 0 {
 		return nil
 	}
-	return nameWarning("the token also acts for " + english.Plural(len(tenants), "existing user", "") + ": " + quoteUsers(tenants))
+	return nameWarning(warning.ExistingTenants.With(english.Plural(len(tenants), "existing user", ""), quoteUsers(tenants)))
 }
 
 // warnOfIssued returns the value of the command that revokes a token. It names the issued tokens that remain.
@@ -136,6 +136,5 @@ func (s *State) warnOfIssued(issuer TokenHash) any {
 	if len(names) == 0 {
 		return nil
 	}
-	return nameWarning(fmt.Sprintf("the tokens that it has issued were not revoked (%d): %s. After a theft, run localsnap token revoke %.16s --with-issued",
-		len(names), abridge(names), quote.Argument(issuer.String())))
+	return nameWarning(warning.IssuedTokensRemain.With(fmt.Sprint(len(names)), abridge(names), issuer.String()[:16]))
 }

@@ -3,11 +3,11 @@ package fsm
 import (
 	"reflect"
 	"slices"
-	"strings"
 	"time"
 
 	"github.com/localsnap/localsnap/chunkserver/chunk"
 	"github.com/localsnap/localsnap/fsm/retention"
+	"github.com/localsnap/localsnap/internal/warning"
 )
 
 // Protection keeps a stolen credential of a volume's owner from destroying the volume's scheduled snapshots.
@@ -101,11 +101,11 @@ func (s *State) protectionGaps(v Volume) protectionGaps {
 	case v.Protection == Unprotected:
 		return ""
 	case v.Protection == ProtectionPending:
-		return protectionGaps(v.Path + " is a standby volume, so its protection begins at its activation")
+		return protectionGaps(warning.ProtectionPending.With(v.Path))
 	case v.Schedule == nil:
-		gaps = append(gaps, v.Path+" has no schedule, so its owner can still overwrite all its data: add one with localsnap schedule set")
+		gaps = append(gaps, warning.ProtectedWithoutSchedule.With(v.Path))
 	case !v.Schedule.keepsYesterday():
-		gaps = append(gaps, v.Path+" keeps its scheduled snapshots for at most a day: keep more with localsnap schedule set")
+		gaps = append(gaps, warning.ProtectedBriefly.With(v.Path))
 	}
 
 	var others []string
@@ -115,9 +115,9 @@ func (s *State) protectionGaps(v Volume) protectionGaps {
 		}
 	}
 	if len(others) > 0 {
-		gaps = append(gaps, v.Path+" is in a group with unprotected volumes: "+abridge(others))
+		gaps = append(gaps, warning.UnprotectedMembers.With(v.Path, abridge(others)))
 	}
-	return protectionGaps(strings.Join(gaps, "; "))
+	return protectionGaps(warning.Join(gaps...))
 }
 
 // keepsYesterday reports whether a volume that is written all the time always has a snapshot of an earlier day.

@@ -1,8 +1,9 @@
 package fsm
 
 import (
-	"fmt"
 	"time"
+
+	"github.com/localsnap/localsnap/internal/warning"
 )
 
 // A command that creates a volume, a snapshot or a clone may find the object that an equal command has created. This
@@ -33,19 +34,17 @@ type repeat struct {
 }
 
 // admitRepeat decides a repeated command with the time now. It returns a refusal, or else a warning that may be empty.
-func (s *State) admitRepeat(r repeat, now uint64) (warning string, err error) {
+func (s *State) admitRepeat(r repeat, now uint64) (string, error) {
 	if s.Format() < repeatFormat || r.difference == "" {
 		return "", nil
 	}
 
 	created := time.UnixMicro(int64(r.created)).UTC().Format(time.RFC3339)
-	fault := fmt.Sprintf("%s already exists: it was created at %s, and %s", r.object, created, r.difference)
-
 	age := max(now, r.created) - min(now, r.created) // another server's clock may have given the earlier time
 	if age <= retryWindow && !s.hasClientKey {
-		return fault + ", so its content may differ from that of a new one", nil
+		return warning.RetriedCreation.With(r.object, created, r.difference), nil
 	}
-	return "", refuse(Used, "%s: choose another name, or delete it first", fault)
+	return "", refuse(Used, "%s already exists: it was created at %s, and %s: choose another name, or delete it first", r.object, created, r.difference)
 }
 
 // recordChange records that the head of v may differ from all snapshots that it has had so far. The caller stores v.
@@ -98,7 +97,7 @@ func (s *State) repeatOfSnapshot(n Snapshot) repeat {
 }
 
 // admitRepeatedSet is admitRepeat for the snapshots of one CreateSnapshots.
-func (s *State) admitRepeatedSet(snapshots []Snapshot, now uint64) (warning string, err error) {
+func (s *State) admitRepeatedSet(snapshots []Snapshot, now uint64) (string, error) {
 	for _, n := range snapshots {
 		if r := s.repeatOfSnapshot(n); r.difference != "" {
 			return s.admitRepeat(r, now)

@@ -7,6 +7,7 @@ import (
 	"github.com/google/uuid"
 
 	"github.com/localsnap/localsnap/internal/quote"
+	"github.com/localsnap/localsnap/internal/warning"
 )
 
 // An owner can share a snapshot with other users, its guests. A guest can list and clone that snapshot. Every
@@ -289,14 +290,14 @@ func (c ShareSnapshot) apply(s *State) (any, error) {
 	}
 	s.setShare(n, share, c.Note)
 
-	warning := c.warnOfNames(s, n)
+	ofNames := c.warnOfNames(s, n)
 	switch {
-	case warning == "":
+	case ofNames == "":
 		return value, nil
 	case value == nil:
-		return nameWarning(warning), nil
+		return nameWarning(ofNames), nil
 	}
-	return Adoption{WarningOf(value) + "; " + warning}, nil
+	return Adoption{warning.Join(WarningOf(value), ofNames)}, nil
 }
 
 // warnOfNames returns a warning about the guests of n that are probably misspelled, or "".

@@ -7,6 +7,8 @@ import (
 	"unicode"
 
 	"github.com/dustin/go-humanize/english"
+
+	"github.com/localsnap/localsnap/internal/warning"
 )
 
 // The state has no list of users, because a certificate can name any user. So a command cannot refuse a misspelled
@@ -18,11 +20,7 @@ type nameWarning string
 
 // shareWarning joins the warnings about the share of n that are not empty, after the name of n.
 func shareWarning(n Snapshot, warnings ...string) string {
-	warnings = slices.DeleteFunc(warnings, func(w string) bool { return w == "" })
-	if len(warnings) == 0 {
-		return ""
-	}
-	return n.Path + "@" + n.Name + ": " + strings.Join(warnings, "; ")
+	return warning.About(n.Path+"@"+n.Name, warnings...)
 }
 
 // warnOfLists returns a warning about the names that look like lists of names, or "".
@@ -37,7 +35,7 @@ func warnOfLists(users []string) string {
 	if len(odd) == 0 {
 		return ""
 	}
-	return "a comma or a space is part of the user's name in " + quoteUsers(odd) + ", so give each user as an element of its own"
+	return warning.NameLikeList.With(quoteUsers(odd))
 }
 
 // warnOfStrangers returns a warning about the users that a share did not name, or "". rest is what remains of the share.
@@ -47,11 +45,10 @@ func warnOfStrangers(users []string, share, rest Share) string {
 		return ""
 	}
 
-	warning := "it was not shared with " + quoteUsers(strangers)
 	if !rest.IsZero() {
-		warning += ", and is still shared with " + quoteUsers(rest.Users)
+		return warning.OtherGuestsRemain.With(quoteUsers(strangers), quoteUsers(rest.Users))
 	}
-	return warning
+	return warning.NoGuest.With(quoteUsers(strangers))
 }
 
 // WarnOfUnknown returns a warning about those users that have no token, quota, volume or directory, or "". Only
@@ -63,8 +60,7 @@ func (s *State) WarnOfUnknown(users ...string) string {
 	if len(unknown) == 0 {
 		return ""
 	}
-	return fmt.Sprintf("%s %s no token, quota, volume or directory, so check the spelling with localsnap user list",
-		quoteUsers(unknown), english.PluralWord(len(unknown), "has", "have"))
+	return warning.UnknownUsers.With(quoteUsers(unknown), english.PluralWord(len(unknown), "has", "have"))
 }
 
 // HasUser reports whether the state has any record of a user, also as a guest.

@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"github.com/localsnap/localsnap/internal/quote"
+	"github.com/localsnap/localsnap/internal/warning"
 )
 
 // The ports at the cluster's address.
@@ -120,6 +121,5 @@ func ClientText(network netip.Prefix) string { return strings.TrimSuffix(network
 
 // StillAdmitted says why revoking a token of the plain port does not lock its client out.
 func StillAdmitted(client string) string {
-	deny := "localsnap cluster address deny " + quote.Argument(client)
-	return fmt.Sprintf("that secret is revoked, but its node creates another token for %s at the plain port: to lock that client out, run %s", client, deny)
+	return warning.PlainTokenReturns.With(client, quote.Argument(client))
 }

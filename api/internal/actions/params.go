@@ -14,6 +14,7 @@ import (
 	"github.com/localsnap/localsnap/api/internal/arguments"
 	"github.com/localsnap/localsnap/chunkserver/chunk"
 	"github.com/localsnap/localsnap/fsm"
+	"github.com/localsnap/localsnap/internal/warning"
 )
 
 // defaultLimit is the page size of a list when Limit is absent.
@@ -51,12 +52,12 @@ func (p *params) warnings() string {
 		}
 	}
 	if len(ignored) > 0 {
-		warnings = append(warnings, "ignored parameters: "+arguments.ListNames(ignored))
+		warnings = append(warnings, warning.IgnoredParameters.With(arguments.ListNames(ignored)))
 	}
 	if len(repeated) > 0 {
-		warnings = append(warnings, "only the last value is used for: "+arguments.ListNames(repeated))
+		warnings = append(warnings, warning.RepeatedParameters.With(arguments.ListNames(repeated)))
 	}
-	return strings.Join(warnings, "; ")
+	return warning.Join(warnings...)
 }
 
 func (p *params) fail(format string, args ...any) {

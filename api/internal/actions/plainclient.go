@@ -4,7 +4,6 @@ import (
 	"context"
 	"fmt"
 	"net/netip"
-	"strings"
 
 	"github.com/dustin/go-humanize/english"
 
@@ -13,6 +12,7 @@ import (
 	"github.com/localsnap/localsnap/fsm"
 	"github.com/localsnap/localsnap/internal/quote"
 	"github.com/localsnap/localsnap/internal/vip"
+	"github.com/localsnap/localsnap/internal/warning"
 )
 
 // The entries of the plain port can contain each other, and the smallest one that matches decides a client's rights.
@@ -126,10 +126,10 @@ func (e overlappingEntries) checkDenial() error {
 func (e overlappingEntries) remaining() string {
 	var parts []string
 	if e.wider != nil {
-		parts = append(parts, fmt.Sprintf("%s stays admitted by the entry %s", e.name, describeEntry(*e.wider)))
+		parts = append(parts, warning.WiderEntryRemains.With(e.name, describeEntry(*e.wider)))
 	}
 	if len(e.narrower) > 0 {
-		parts = append(parts, fmt.Sprintf("within %s, the port still admits %s", e.name, english.WordSeries(e.narrower, "and")))
+		parts = append(parts, warning.NarrowerEntriesRemain.With(e.name, english.WordSeries(e.narrower, "and")))
 	}
-	return strings.Join(parts, ", and ")
+	return warning.Join(parts...)
 }

@@ -2,8 +2,6 @@ package actions
 
 import (
 	"maps"
-	"slices"
-	"strings"
 	"time"
 
 	"github.com/localsnap/localsnap/api/internal/access"
@@ -82,10 +80,4 @@ func (r Request) authorize(who access.Caller) (Request, error) {
 	values := maps.Clone(r.params.values)
 	values["User"] = arguments.Value{Text: who.User}
 	return newRequest(r.Action, newParams(values, r.params.now))
-}
-
-// JoinWarnings returns the value of a reply's field Warnings. It omits empty warnings.
-func JoinWarnings(warnings ...string) string {
-	given := slices.DeleteFunc(warnings, func(warning string) bool { return warning == "" })
-	return strings.Join(given, "; ")
 }

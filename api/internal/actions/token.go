@@ -15,6 +15,7 @@ import (
 	"github.com/localsnap/localsnap/api/internal/apierror"
 	"github.com/localsnap/localsnap/fsm"
 	"github.com/localsnap/localsnap/internal/vip"
+	"github.com/localsnap/localsnap/internal/warning"
 )
 
 // createToken registers a token. The request carries only the hash of the secret, so it is safe to
@@ -28,7 +29,7 @@ func createToken(p *params) operation {
 		}
 
 		value, err := apply(ctx, m, fsm.CreateToken{Token: t})
-		return &client.Reply{Warnings: JoinWarnings(shortened, fsm.WarningOf(value))}, err
+		return &client.Reply{Warnings: warning.Join(shortened, fsm.WarningOf(value))}, err
 	})
 }
 
@@ -41,7 +42,7 @@ func inheritExpiry(ctx context.Context, expires *uint64) string {
 	}
 
 	*expires = own
-	return "the new token expires with your own, at " + time.UnixMicro(int64(own)).UTC().Format(time.RFC3339)
+	return warning.ShortenedExpiry.With(time.UnixMicro(int64(own)).UTC().Format(time.RFC3339))
 }
 
 // createLogin registers the secret of a login link, and returns the page that accepts it.
