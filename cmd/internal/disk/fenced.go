@@ -13,7 +13,7 @@ import (
 )
 
 // A disk whose reservation has ended is fenced: no gateway will serve it again. Its driver cannot tell that from an
-// outage, and would let each request wait for the disk's Patience. So a process disconnects the device:
+// outage, and would let each request wait for the disk's Patience. So a process makes the device fail:
 //
 //   - the relay of a remote disk (relay.go),
 //   - the watcher, for the nbd driver (watch.go),
@@ -64,9 +64,9 @@ func (m *Machine) showsEnd(ctx context.Context, d Disk, refusal error) bool {
 // needsFenceWatch reports whether only a keeper would notice that the disk is fenced.
 func (d Disk) needsFenceWatch() bool { return d.Fuse && d.Remote == nil && !d.writesLocally() }
 
-// disconnectWhenFenced is the keeper's watch for a disk that is recorded in a directory. It asks the gateway only while
+// failWhenFenced is the keeper's watch for a disk that is recorded in a directory. It asks the gateway only while
 // requests are waiting, so a working disk costs the cluster nothing.
-func (d Disk) disconnectWhenFenced(ctx context.Context, record string) {
+func (d Disk) failWhenFenced(ctx context.Context, record string) {
 	var before blockdevice.Progress
 	for sleep.For(ctx, waitCheckPeriod) == nil {
 		now := d.requests()
@@ -74,7 +74,7 @@ func (d Disk) disconnectWhenFenced(ctx context.Context, record string) {
 		before = now
 
 		if isWaiting && d.Rejected(ctx) && d.gatewayRoute().hasEnded(ctx) {
-			d.disconnectFenced(record)
+			d.failFenced(record)
 		}
 	}
 }
@@ -89,8 +89,8 @@ func (d Disk) requests() blockdevice.Progress {
 	return progress
 }
 
-// disconnectFenced fails the I/O of a disk that is recorded in a directory. The watch repeats it after an error.
-func (d Disk) disconnectFenced(record string) {
+// failFenced fails the I/O of a disk that is recorded in a directory. The watch repeats it after an error.
+func (d Disk) failFenced(record string) {
 	now, err := readRecord(record)
 	if err != nil || now.Reservation != d.Reservation { // detached, and perhaps attached again
 		return
@@ -101,5 +101,5 @@ func (d Disk) disconnectFenced(record string) {
 		_ = d.asRecordedIn(record).disconnectStalled(errors.New(d.expiry()))
 		return
 	}
-	_ = d.transport().disconnect(d)
+	_ = d.fuseDevice().Fail() // Detach must still find the device, to unmount it
 }

@@ -25,9 +25,8 @@ func TestDetachTellsOfLostWrites(t *testing.T) {
 		"fenced, forced":    {change: fence, force: true},
 		"fenced, and its device is gone": {lost: true, change: func(t *testing.T, h *fakeHost, d Disk) {
 			h.has.reservation = false
-			d.disconnectFenced(h.machine.dirOf(d.Name))
-			if h.state().device {
-				t.Error("the device is still connected")
+			if err := h.machine.failIfReplaced(t.Context(), d, nil); !errors.Is(err, ErrReplaced) || h.state().device {
+				t.Errorf("the device is still connected: %v", err)
 			}
 		}},
 	} {

@@ -43,7 +43,7 @@ func loadKeeperTask(record string) (keeper.Task, error) {
 		task.Watches = append(task.Watches, func(ctx context.Context) { d.shutDownAfterFailure(ctx, record) })
 	}
 	if d.needsFenceWatch() {
-		task.Watches = append(task.Watches, func(ctx context.Context) { d.disconnectWhenFenced(ctx, record) })
+		task.Watches = append(task.Watches, func(ctx context.Context) { d.failWhenFenced(ctx, record) })
 	}
 	return task, nil
 }

@@ -239,6 +239,9 @@ func (d Device) Disconnect() error {
 	return nil
 }
 
+// Fail makes all I/O fail, also the waiting requests. Unlike after Disconnect, Devices still finds the device.
+func (d Device) Fail() error { return d.kill(helpers...) }
+
 func (d Device) kill(names ...string) error {
 	programs, err := d.programs(names...)
 	if err != nil {
