@@ -244,7 +244,7 @@ func testRunPage(t *testing.T, path writePath) {
 	o.sh("export LOCALSNAP_LOCAL_DIR=" + localDir)
 	here := strings.NewReplacer("10.0.0.50", o.balancer.address, "/var/tmp", localDir, "/etc/localsnap-ca", "/srv/home/ca", "sudo install", "install")
 	o.putFile("page", here.Replace(pages.Join(steps).Script))
-	o.putFile("ci.invitation", o.administer("token", "create", "ci", "--data", "--invite", "--balancer", o.setup.Listen, "--tls", filepath.Join(o.dir, "admin")))
+	o.putFile("ci.invitation", o.administer("token", "create", user, "--data", "--invite", "--balancer", o.setup.Listen, "--tls", filepath.Join(o.dir, "admin")))
 
 	var variables string
 	for _, v := range regexp.MustCompile(`(?m)^ +(LOCALSNAP_(?:SERVERS|TLS)): (.*)$`).FindAllStringSubmatch(o.readFile(page), -1) {
