@@ -238,7 +238,8 @@ func (m *tenants) resetBranch(name string) {
 	_, err = m.API.ResetClone(ctx, client.ResetCloneRequest{User: name, File: branch, ID: old.ID, To: goldenVolume + "@image"})
 	hasSnapshots := client.Refused(err, client.UnderSnapshot) && len(m.images(branch)) > 0
 	awaitsClients := client.Refused(err, client.Occupied) && m.lostClients
-	if hasSnapshots || awaitsClients {
+	restoredAlone := client.Refused(err, client.NotSupported) && old.Restored != nil && old.Status == client.FileDone
+	if hasSnapshots || awaitsClients || restoredAlone {
 		m.counts["refused reset"]++
 		return
 	}
