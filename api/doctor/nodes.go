@@ -192,7 +192,13 @@ func (e *examination) replaceNode(n client.Node) []Action {
 	if !n.Retirable {
 		return steps(token, join)
 	}
-	return steps(run("", fmt.Sprintf("localsnap node retire %s --dead", quote.Argument(n.Name))).in(Lost), token.or(), join)
+
+	retire := run("", fmt.Sprintf("localsnap node retire %s --dead", quote.Argument(n.Name))).in(Lost)
+	if n.DroppedServer != "" { // the leader allows the retirement only because a restore has already dropped the server
+		retire.Hint = "to continue with fewer machines"
+		return steps(token, join, retire.or())
+	}
+	return steps(retire, token.or(), join)
 }
 
 // replaceRoles is replaceNode for a machine with separate roles.

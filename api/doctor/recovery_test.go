@@ -71,6 +71,7 @@ func TestStepsOnceTheDriveIsLost(t *testing.T) {
 	e.Nodes.Nodes[1].Server, e.Nodes.Nodes[1].DroppedServer = "s2", ""
 	e.Servers.Servers = healthy().Servers.Servers[:2]
 	e.Fleet.Chunkservers, e.Nodes.Nodes[2].Drives[0].Chunkserver = e.Fleet.Chunkservers[:2], 0
+	e.Nodes.Nodes[2].Retirable = true
 	e.Pools.Pools = []client.Pool{{Name: "p", Replicas: 3, Copysets: 64, Degraded: 64, Free: 100, Health: client.PoolDegraded}}
 	for i := range e.Pool.Copysets {
 		e.Pool.Copysets[i].Members = e.Pool.Copysets[i].Members[:2]
@@ -81,7 +82,7 @@ func TestStepsOnceTheDriveIsLost(t *testing.T) {
 		"localsnap cluster address set 10.0.0.50 --host disks.example.com\n",
 		"unless you have denied this client since: localsnap cluster address allow 10.0.0.20 --as 'a b'\n",
 		"localsnap cluster address allow 10.0.1.0/28 --as root --admin\n",
-		"localsnap node token m3 --replace --address ADDRESS\n", "localsnap node join --drive DEVICE\n")
+		"permanently lost: localsnap node token m3 --replace --address ADDRESS\n", "localsnap node join --drive DEVICE\n", "localsnap node retire m3 --dead\n")
 	if strings.Contains(steps, "add a drive: ") {
 		t.Errorf("doctor advises a drive, which the dead machine's successor brings:\n%s", steps)
 	}
