@@ -3,16 +3,16 @@ package transfer
 import (
 	"context"
 	"errors"
+	"strings"
 
 	"github.com/localsnap/localsnap/api/client"
-	"github.com/localsnap/localsnap/fsm"
 )
 
 // A cluster refuses a new user whose name ends in *, but a catalog can have such a name from an earlier version. If
 // that user owns a volume, the restore of the volume introduces it. Its quota and its directories must wait for that.
 // Without a volume, the name was probably meant as a pattern, and applied to no user.
 
-func isPattern(user string) bool { return fsm.CheckNoPattern(user) != nil }
+func isPattern(user string) bool { return strings.HasSuffix(user, "*") }
 
 // A waitingSetting is a request for such a user that the cluster has refused.
 type waitingSetting struct {
