@@ -159,7 +159,7 @@ func (cs *chunkserver) introduce() wire.Register {
 	for id, d := range cs.disks {
 		if d.exists() {
 			c := wire.PastOf(chunk.CopysetState{Copyset: chunk.CopysetID(id), Promised: d.promised, LastEpoch: d.lastEpoch, Last: d.last, Tokens: d.tokens})
-			c.Unscrubbed, c.Resumption = slices.Contains(cs.recovery.unscrubbed, c.ID), cs.w.reported(c.Resumption)
+			c.Unscrubbed, c.Resumption = slices.Contains(cs.recovery.unscrubbed, c.ID), cs.reported(c.Resumption)
 			*said.Past.Copysets = append(*said.Past.Copysets, c)
 		}
 		said.Past.Copies += min(1, int(d.last))

@@ -383,7 +383,8 @@ func (t *tenant) turn() {
 
 // open asks the leader for an attachment, again and again: it is coordinator's freeing.
 func (t *tenant) open(since time.Duration) {
-	if t.gone || t.since != since || t.attachment != 0 {
+	abandoned := t.gone || t.at == nil || t.since != since
+	if abandoned || t.attachment != 0 {
 		return
 	}
 	if t.led() && t.heard >= t.alarmed && t.well(t.at) && t.at.leader == t.leader {

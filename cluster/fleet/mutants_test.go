@@ -22,6 +22,8 @@ var decisionMutants = []mutants.Mutant{
 		Old: "if promoted && ranks[best].After(ranks[m]) && !hasLaterLoss {", New: "if promoted && hasLaterLoss {"},
 	{Name: "undo an accepted restore", File: "rerestore.go", By: "TestRestoreAgainKeepsAcceptedLoss",
 		Old: "if r.Unchanged && !a.include(end.Epoch) {", New: "if r.Unchanged {"},
+	{Name: "take two restores on different drives for one", File: "rerestore.go", By: "TestRestoreAgainKeepsWritesAfterALookAtReturnedDrives",
+		Old: "const restoreSpan = 1 << 20", New: "const restoreSpan = chunk.Generation"},
 	{Name: "choose between two histories without evidence", File: "rerestore.go", By: "TestRestoreAgainAsksWithoutEvidence",
 		Old: "if len(fork.Returned) == 0 {", New: "if true {"},
 	{Name: "end the wait for newer drives at the acceptance", File: "partial.go", By: "TestRestoreWaitsForNewerDrivesAfterAcceptance",

@@ -34,6 +34,17 @@ func revivalsOf(state *fsm.State) revivals {
 // than all entries, although they may have the larger epochs.
 func (r revivals) follow(epoch chunk.Epoch) bool { return !r.settled || epoch < r.current }
 
+// restoreSpan tells the epochs of two restores apart. Restores that share a drive are a chunk.Generation apart. But a
+// restore on other drives cannot know of an earlier one, so only the microseconds between them separate their epochs.
+// The span is about a second, which is less than that time, and more than a copyset ever uses.
+const restoreSpan = 1 << 20
+
+// sameRestore reports whether two epochs follow the same restore.
+func sameRestore(a, b chunk.Epoch) bool { return max(a, b)-min(a, b) < restoreSpan }
+
+// laterRestore reports whether epoch a follows a later restore than b.
+func laterRestore(a, b chunk.Epoch) bool { return a.RestoredSince(0) && a > b && !sameRestore(a, b) }
+
 // acceptedRestores has an epoch of each earlier restore that is known to have been accepted. Epoch 0 stands for the
 // time before all restores.
 type acceptedRestores []chunk.Epoch
@@ -54,7 +65,7 @@ func (f *Fleet) acceptedRestores() acceptedRestores {
 
 // include reports whether an epoch belongs to one of the restores.
 func (a acceptedRestores) include(epoch chunk.Epoch) bool {
-	return slices.ContainsFunc(a, func(other chunk.Epoch) bool { return !epoch.RestoredSince(other) && !other.RestoredSince(epoch) })
+	return slices.ContainsFunc(a, func(other chunk.Epoch) bool { return sameRestore(epoch, other) })
 }
 
 // rank returns the position by which a history compares with others: its end, without the fences of restores that were
@@ -119,9 +130,13 @@ func (f *Fleet) Fork() *Fork {
 		return nil
 	}
 
-	restore, disputed := f.doubtfulRestore(orphans)
+	accepted := f.acceptedRestores()
+	restore, disputed := f.doubtfulRestore(orphans, accepted)
 	tookPart := func(c wire.PastCopyset) bool {
-		return f.revivals.follow(c.End.Epoch) && !restore.RestoredSince(c.End.Epoch)
+		// A later epoch proves nothing, because it may be from a restore on the returned drives alone.
+		endsThere := sameRestore(restore, c.End.Epoch)
+		ranksThere := !laterRestore(restore, accepted.rank(c.End, c.Resumption).Epoch)
+		return f.revivals.follow(c.End.Epoch) && (endsThere || ranksThere)
 	}
 	isRival := func(c wire.PastCopyset) bool { return disputed[c.ID] && !c.Empty }
 
@@ -142,8 +157,7 @@ func (f *Fleet) Fork() *Fork {
 
 // doubtfulRestore returns the orphans whose replicas may have changed after the last restore that is known to have been
 // accepted, and the latest epoch of those replicas.
-func (f *Fleet) doubtfulRestore(orphans []chunk.Copyset) (latest chunk.Epoch, disputed map[chunk.CopysetID]bool) {
-	accepted := f.acceptedRestores()
+func (f *Fleet) doubtfulRestore(orphans []chunk.Copyset, accepted acceptedRestores) (latest chunk.Epoch, disputed map[chunk.CopysetID]bool) {
 	lastAccepted := slices.Max(accepted)
 	waits := make(map[chunk.CopysetID]bool, len(orphans))
 	for _, config := range orphans {
@@ -153,7 +167,7 @@ func (f *Fleet) doubtfulRestore(orphans []chunk.Copyset) (latest chunk.Epoch, di
 	for _, s := range f.sessions {
 		for _, c := range s.Said.Recorded() {
 			epoch := accepted.rank(c.End, c.Resumption).Epoch
-			if waits[c.ID] && epoch.RestoredSince(lastAccepted) {
+			if waits[c.ID] && laterRestore(epoch, lastAccepted) {
 				latest = max(latest, epoch)
 				set(&disputed, c.ID, true)
 			}

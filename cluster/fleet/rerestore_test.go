@@ -191,12 +191,50 @@ func TestRestoreAgainKeepsAcceptedLoss(t *testing.T) {
 	})
 }
 
+// After an accepted restore, the operator looks at the returned drives with a restore of their own, and does not accept it.
+// That restore knows nothing of the first, so its epochs are only minutes later.
+func TestRestoreAgainKeepsWritesAfterALookAtReturnedDrives(t *testing.T) {
+	scenario(t, 12, func(w *world) {
+		s := w.beginTwoSides()
+		w.restoreUnaccepted(s.older, s.stale, s.fresh)
+		w.acceptLosses(s.stale[0])
+		w.accept()
+		w.stopWriters()
+		w.run(w.now+resumed, nil)
+		w.acceptLosses(s.stale[0])
+
+		w.restoreUnaccepted(s.source(w), s.fresh, s.stale)
+		w.restoreUnaccepted(s.source(w), w.chunkservers, nil)
+		w.expectInSync(final, true)
+	})
+}
+
+// The source of the second restore is the first one, which has forgotten the returned drives. They may connect last.
+func TestRestoreAgainFromTheFirstRestore(t *testing.T) {
+	scenario(t, 12, func(w *world) {
+		s := w.beginTwoSides()
+		w.restoreUnaccepted(s.source(w), s.stale, s.fresh)
+		w.restoreUnaccepted(slices.Clone(w.log), s.stale, nil)
+		for _, cs := range s.fresh {
+			cs.start()
+			w.run(w.now+resumed, nil)
+		}
+		w.expectInSync(undoable, false)
+	})
+}
+
 // Chunkservers of 0.14.0 record nothing about restores. The copysets wait, no drive changes, and each of doctor's choices works.
+// The operator may have looked at the returned drives with a restore of their own.
 func TestRestoreAgainAsksWithoutEvidence(t *testing.T) {
 	scenario(t, 12, func(w *world) {
 		s := w.beginTwoSides()
-		w.forgetsResumptions = true
+		w.unrecording = s.stale
 		w.restoreUnaccepted(s.older, s.stale, s.fresh)
+		if looks := w.rng.IntN(2) == 0; looks {
+			w.restoreUnaccepted(s.older, s.fresh, s.stale)
+		} else {
+			w.unrecording = w.chunkservers
+		}
 		before := w.stored()
 
 		w.restoreUnaccepted(s.source(w), w.chunkservers, nil)
@@ -223,8 +261,8 @@ func TestRestoreAgainAsksWithoutEvidence(t *testing.T) {
 }
 
 // reported returns what a chunkserver tells the leader of a resumption.
-func (w *world) reported(r ancestry.Resumption) ancestry.Resumption {
-	if w.forgetsResumptions {
+func (cs *chunkserver) reported(r ancestry.Resumption) ancestry.Resumption {
+	if slices.Contains(cs.w.unrecording, cs) {
 		return ancestry.Resumption{}
 	}
 	return r

@@ -297,7 +297,7 @@ func (cs *chunkserver) seal(orphans []chunk.Copyset, done func([]wire.Sealed, er
 			errs = append(errs, r.Err)
 			ends = append(ends, wire.Sealed{
 				Copyset: config.ID, Epoch: r.LastEpoch, LSN: r.Last, Whole: s.disk.whole != 0, InSync: s.disk.whole, Loss: r.Loss, Gap: r.Gap,
-				Resumption: cs.w.reported(r.Resumption),
+				Resumption: cs.reported(r.Resumption),
 			})
 			if len(ends) == len(orphans) {
 				done(ends, errors.Join(errs...))

@@ -57,7 +57,7 @@ type world struct {
 	journalDevices int  // on each machine
 	scrubsHang     bool // no scrub after a lost journal ends
 
-	forgetsResumptions bool // the chunkservers report no ancestry.Resumption, like those of 0.14.0
+	unrecording []*chunkserver // they report no ancestry.Resumption, like those of 0.14.0
 
 	state   *fsm.Trial
 	log     []fsm.Command
