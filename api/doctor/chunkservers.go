@@ -51,6 +51,10 @@ func checkRejected(e *examination, s client.Stranger) {
 		reason = "it has " + english.Plural(s.Copies, "replica that predates", "replicas that predate") + " the cluster restore"
 		f.Why = "They may hold writes that the other replicas have lost, so its directory is not modified."
 		f.Actions = steps(at.hand(`decide whether to keep them: docs/protect/lost-metadata-servers.md, "A chunkserver comes back too late"`))
+		if e.Watch != nil && e.Watch.Unaccepted != nil {
+			f.Why += " Restore again before you accept the restore. The cluster then continues from the latest writes."
+			f.Actions = e.restoreAgain()
+		}
 	}
 	f.What = f.Title + ": " + reason
 	if e.byKey[f.Key] == nil { // several directories may have been tried at one address

@@ -70,6 +70,27 @@ func restoreNode(q client.QuorumReply, damaged []*client.ServerDamage) []Action 
 	return slices.Concat(stop, steps(restore), rejoin, steps(nextSteps))
 }
 
+// IsLate reports whether a drive is rejected because the restored cluster has resumed without it.
+func IsLate(s client.Stranger) bool { return s.Cluster == "" && !s.Newer && s.CopyOf == 0 }
+
+// restoreAgain returns the steps that repeat an unaccepted restore on the leader's node.
+func (e *examination) restoreAgain() []Action {
+	var stop, restore []Action
+	for _, s := range e.Servers.Servers {
+		switch at := e.atServer(s); {
+		case s.Role != client.ServerLeader:
+			stop = append(stop, at.pause())
+		case at.manager == systemd:
+			restore = steps(at.run("", nodeRestore), nextSteps)
+		}
+	}
+
+	if restore == nil {
+		return steps(hand(`follow "Restore another source" in ` + lostServersPage))
+	}
+	return append(stop, restore...)
+}
+
 // checkDroppedServers reports the running nodes whose servers a restore has dropped. Without these findings, the
 // cluster would look healthy with a single server.
 func checkDroppedServers(e *examination) {

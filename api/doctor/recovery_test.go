@@ -88,6 +88,18 @@ func TestStepsOnceTheDriveIsLost(t *testing.T) {
 	}
 }
 
+func TestStepsForADriveThatReturnsBeforeTheAcceptance(t *testing.T) {
+	t.Parallel()
+	e := restoredOnM1()
+	e.Nodes.Nodes[1].Server, e.Nodes.Nodes[1].DroppedServer = "s2", ""
+	e.Servers.Servers = healthy().Servers.Servers[:2]
+	e.Fleet.Strangers = []client.Stranger{{Address: "c4", Copies: 3}}
+	expectInOrder(t, leadersVerdict(e).Findings(), "on m2: systemctl stop", "on m1: localsnap node restore\n", "localsnap cluster accept-access\n")
+
+	e.Watch.Unaccepted = nil
+	expectInOrder(t, leadersVerdict(e).Findings(), "decide whether to keep them")
+}
+
 func TestStepsForALostQuorum(t *testing.T) {
 	t.Parallel()
 	down := func(id string) client.UnreachableServer {

@@ -94,6 +94,7 @@ func TestAdviceReplacesDamagedServer(t *testing.T) {
 // A serverSite runs metadata servers as their systemd units would, each with a file of flags.
 type serverSite struct {
 	*administrator
+	drives  []siteDrive
 	dir     string
 	ids     []string
 	running map[string]*launch.Role
@@ -133,7 +134,7 @@ func newServerSite(t *testing.T, command string, servers int) *serverSite {
 
 	for i := range 3 { // a restore needs copysets
 		drive := role.Chunkserver{Dir: t.TempDir(), Listen: address.Loopback(port + 30 + i), Servers: []address.Server{{HostPort: address.Loopback(port)}}, Store: smallStore}
-		launch.Run(t, drive.Run)
+		s.drives = append(s.drives, siteDrive{role: drive, stop: launch.Run(t, drive.Run)})
 	}
 	s.run("copyset", "list", "--wait")
 
@@ -142,6 +143,12 @@ func newServerSite(t *testing.T, command string, servers int) *serverSite {
 		polltest.Await(t, "the nodes to report", func() bool { return strings.Count(s.run("node", "list", "--json"), "systemd") == servers })
 	}
 	return s
+}
+
+// A siteDrive is a chunkserver of a serverSite.
+type siteDrive struct {
+	role role.Chunkserver
+	stop func()
 }
 
 // writeNodeConf writes the file from which localsnap node restore learns a node's flags.

@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"context"
 	"errors"
+	"fmt"
 	"io"
 	"net/netip"
 	"os"
@@ -14,10 +15,13 @@ import (
 	"testing"
 	"time"
 
+	"github.com/localsnap/localsnap/api/client"
+	"github.com/localsnap/localsnap/api/doctor"
 	"github.com/localsnap/localsnap/cluster"
 	"github.com/localsnap/localsnap/fsm"
 	"github.com/localsnap/localsnap/integration/testkit/polltest"
 	"github.com/localsnap/localsnap/integration/testkit/tier"
+	"github.com/localsnap/localsnap/internal/launch"
 )
 
 // A siteService stands for the systemd unit of one node of a serverSite.
@@ -234,6 +238,63 @@ func (s *serverSite) commitReplacement(id, backup string) {
 	if err := errors.Join(err, r.Commit(time.Now()), r.Close()); err != nil {
 		s.t.Fatal(err)
 	}
+}
+
+// Only a new restore can admit a drive that was declared lost, so the same command must not count as a repeat.
+func TestNodeRestoreAgainForAReturnedDrive(t *testing.T) {
+	tier.Full(t)
+	t.Parallel()
+	const restored = "with s1 as its only metadata server"
+	s := newServerSite(t, "node", 1)
+	leader := client.New(strings.TrimPrefix(s.flags[1], "--servers="))
+	defer leader.HTTP.CloseIdleConnections()
+	awaitResumption := func() {
+		polltest.Await(t, "the copysets to resume", func() bool {
+			restore, err := leader.ListRestoredAccess(s.ctx, client.RestoredAccessRequest{})
+			return err == nil && restore.WaitingCopysets == 0
+		})
+	}
+	s.run("volume", "create", "/v", "1G")
+
+	// The site has no gateway, so the fences of an earlier restore give the replicas their first entries.
+	s.stop("s1")
+	s.expectRestore("s1", "--yes", restored, "start")
+	awaitResumption()
+	s.run("cluster", "accept-access", "--yes")
+	s.run("snapshot", "create", "/v@s")
+
+	s.stop("s1")
+	for _, d := range s.drives {
+		d.stop()
+	}
+	s.expectRestore("s1", "--yes", restored, "start")
+	launch.Run(t, s.drives[0].role.Run)
+	launch.Run(t, s.drives[1].role.Run)
+	polltest.Await(t, "two drives to connect", func() bool { return len(connectedDrives(s.ctx, leader)) == 2 })
+	for id := uint64(1); id <= 3; id++ {
+		if !slices.Contains(connectedDrives(s.ctx, leader), id) {
+			s.run("chunkserver", "remove", fmt.Sprint(id), "--lost")
+		}
+	}
+	awaitResumption()
+	s.expectRestore("s1", "--yes", "already has a complete restore")
+
+	launch.Run(t, s.drives[2].role.Run)
+	restoresAgain := func(f doctor.Finding) bool { return strings.Contains(f.Do, "on s1: localsnap node restore") }
+	polltest.Await(t, "doctor to advise another restore", func() bool { return slices.ContainsFunc(s.findings(s.noRoles), restoresAgain) })
+	s.expectRestore("s1", "--yes", restored, "stop", "start")
+	polltest.Await(t, "all drives to connect", func() bool { return len(connectedDrives(s.ctx, leader)) == 3 })
+}
+
+// connectedDrives returns the IDs of the chunkservers that are connected to the leader.
+func connectedDrives(ctx context.Context, c *client.Client) (ids []uint64) {
+	reply, _ := c.ListChunkservers(ctx, client.ListChunkserversRequest{}) // the caller polls
+	for _, cs := range reply.Chunkservers {
+		if cs.Connected {
+			ids = append(ids, cs.ID)
+		}
+	}
+	return ids
 }
 
 func TestRestoreNamesItsChanges(t *testing.T) {

@@ -6,7 +6,10 @@ import (
 	"fmt"
 	"os"
 	"path/filepath"
+	"slices"
 
+	"github.com/localsnap/localsnap/api/client"
+	"github.com/localsnap/localsnap/api/doctor"
 	"github.com/localsnap/localsnap/cluster"
 	"github.com/localsnap/localsnap/cmd/internal/node/balancer/agent"
 	"github.com/localsnap/localsnap/internal/quote"
@@ -23,6 +26,8 @@ type Restore struct {
 	MayAsk func() error
 	// Confirm asks whether to continue from a source.
 	Confirm func(context.Context, cluster.RestoredState) error
+
+	anew bool // the server has the same restore, but that has resumed without a drive that is back
 }
 
 // A RestoreResult describes a restore whose server leads.
@@ -32,7 +37,8 @@ type RestoreResult struct {
 	Aside    string // the directory to which this call has moved the server's old files, if it has
 }
 
-// Restore performs a restore, unless the server already has the same one and waits for its acceptance.
+// Restore performs a restore, unless the server already has the same one and waits for its acceptance. Even then it
+// restores again if a drive has come back too late, because only a new restore can continue from that drive's writes.
 func (s *Server) Restore(ctx context.Context, r Restore) (result RestoreResult, err error) {
 	if err := s.open(); err != nil {
 		return result, err
@@ -48,9 +54,14 @@ func (s *Server) Restore(ctx context.Context, r Restore) (result RestoreResult, 
 		return result, err
 	}
 	if leads && r.Request.Repeats() {
-		result.Repeated = true
-		result.RestoredState, err = r.Request.Restored()
-		return result, err
+		if r.anew, err = s.rejectsLateDrive(ctx); err != nil {
+			return result, err
+		}
+		if !r.anew {
+			result.Repeated = true
+			result.RestoredState, err = r.Request.Restored()
+			return result, err
+		}
 	}
 	if err := s.checkAlone(ctx); err != nil {
 		return result, err
@@ -65,13 +76,24 @@ func (s *Server) Restore(ctx context.Context, r Restore) (result RestoreResult, 
 	return result, s.start(ctx)
 }
 
+// rejectsLateDrive reports whether the server's cluster rejects a drive, because it has resumed without that drive.
+func (s *Server) rejectsLateDrive(ctx context.Context) (bool, error) {
+	ctx, cancel := context.WithTimeout(ctx, s.Timeout)
+	defer cancel()
+	reply, err := s.ownClient().ListChunkservers(ctx, client.ListChunkserversRequest{})
+	if err != nil {
+		return false, fmt.Errorf("ask the leader for the drives that it rejects: %w", err)
+	}
+	return slices.ContainsFunc(reply.Strangers, doctor.IsLate), nil
+}
+
 // restoreFiles leaves the node stopped, with the restored files in its server's directory.
 func (s *Server) restoreFiles(ctx context.Context, r Restore) (result RestoreResult, err error) {
 	if result.Aside, err = s.finishInterrupted(ctx); err != nil {
 		return result, err
 	}
 
-	if r.Request.Repeats() {
+	if !r.anew && r.Request.Repeats() {
 		if err := s.stop(ctx); err != nil {
 			return result, err
 		}
