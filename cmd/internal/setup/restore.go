@@ -27,7 +27,8 @@ type Restore struct {
 	// Confirm asks whether to continue from a source.
 	Confirm func(context.Context, cluster.RestoredState) error
 
-	anew bool // the server has the same restore, but that has resumed without a drive that is back
+	// hasLateDrive is set if the server has the same restore, but that has resumed without a drive that is back.
+	hasLateDrive bool
 }
 
 // A RestoreResult describes a restore whose server leads.
@@ -54,10 +55,10 @@ func (s *Server) Restore(ctx context.Context, r Restore) (result RestoreResult, 
 		return result, err
 	}
 	if leads && r.Request.Repeats() {
-		if r.anew, err = s.rejectsLateDrive(ctx); err != nil {
+		if r.hasLateDrive, err = s.rejectsLateDrive(ctx); err != nil {
 			return result, err
 		}
-		if !r.anew {
+		if !r.hasLateDrive {
 			result.Repeated = true
 			result.RestoredState, err = r.Request.Restored()
 			return result, err
@@ -93,7 +94,7 @@ func (s *Server) restoreFiles(ctx context.Context, r Restore) (result RestoreRes
 		return result, err
 	}
 
-	if !r.anew && r.Request.Repeats() {
+	if !r.hasLateDrive && r.Request.Repeats() {
 		if err := s.stop(ctx); err != nil {
 			return result, err
 		}
