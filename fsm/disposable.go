@@ -43,10 +43,12 @@ func (v *Volume) adopt(usual any) any {
 	return Adoption{warning.Adopted.With(v.Path)}
 }
 
-// removeExpiry is like adopt, but also removes the time.
-func (v *Volume) removeExpiry(usual any) any {
-	v.Expiry = Expiry{Disposable: v.Expiry.Disposable}
-	return v.adopt(usual)
+// removeExpiry is like adopt, but also removes the time. It returns nil if v is not disposable.
+func (s *State) removeExpiry(v *Volume) any {
+	disposable := v.Expiry.Disposable
+	v.Expiry = s.noExpiry(*v)
+	v.Expiry.Disposable = disposable
+	return v.adopt(nil)
 }
 
 // checkDisposal returns the reason why a disposable clone must stay, or nil. Its clients are no such reason.

@@ -46,6 +46,14 @@ func (e Expiry) reconnectTimeLeft(clock uint64) uint64 {
 	return end - min(end, clock)
 }
 
+// noExpiry returns the Expiry with which v does not expire. It keeps the time of a lost client, for which a reset still waits.
+func (s *State) noExpiry(v Volume) Expiry {
+	if s.Format() < resetFormat {
+		return Expiry{}
+	}
+	return Expiry{Lost: v.Expiry.Lost}
+}
+
 // delay moves the time of an expiry, if there is one, by some microseconds.
 func (e *Expiry) delay(by uint64) {
 	if e.At != 0 {
@@ -124,11 +132,7 @@ func (c SetExpiry) apply(s *State) (any, error) {
 	case c.ExpiresIn == 0 && v.Expiry.LocalWrites:
 		return nil, v.checkNotLocal("lose its expiry")
 	case c.ExpiresIn == 0:
-		lost := v.Expiry.Lost
-		value := v.removeExpiry(nil)
-		if s.Format() >= resetFormat {
-			v.Expiry.Lost = lost
-		}
+		value := s.removeExpiry(&v)
 		put(s, v)
 		return value, nil
 	case v.protected():
@@ -376,7 +380,7 @@ func (s *State) keepRestored(v Volume, now uint64) any {
 		s.changeMaker(v, ByExpiry, ByUser)
 	}
 
-	adoption := v.removeExpiry(nil)
+	adoption := s.removeExpiry(&v)
 	put(s, v)
 	if adoption != nil {
 		return adoption
@@ -397,7 +401,7 @@ func (s *State) dropExpiries(now uint64) {
 
 	var paths []string
 	for _, v := range kept {
-		v.Expiry = Expiry{}
+		v.Expiry = s.noExpiry(v)
 		put(s, v)
 		paths = append(paths, v.Path)
 	}

@@ -207,7 +207,7 @@ func (c ConvertToImages) apply(s *State) (any, error) {
 		return nil, err
 	}
 
-	v.Image, v.Expiry = ImageState{On: true}, Expiry{}
+	v.Image, v.Expiry = ImageState{On: true}, s.noExpiry(v)
 	return []Snapshot{s.addImage(v, Snapshot{UUID: c.UUID, Name: c.Name, Time: c.Time})}, nil
 }
 

@@ -78,11 +78,11 @@ func (c ProtectVolume) apply(s *State) (any, error) {
 	case v.Deleting:
 		return nil, refuse(BadStatus, "the deletion of %s is pending: cancel it first with localsnap volume restore", v.Path)
 	case v.Restored.State == Standby:
-		v.Protection, v.Expiry = ProtectionPending, Expiry{}
+		v.Protection, v.Expiry = ProtectionPending, s.noExpiry(v)
 	case v.Mark != "": // the mark stops the schedule, and the owner could no longer clear it
 		return nil, v.unfinished()
 	default:
-		v.Protection, v.Expiry = Protected, Expiry{}
+		v.Protection, v.Expiry = Protected, s.noExpiry(v)
 	}
 
 	if v.Protection == before {

@@ -277,6 +277,26 @@ func TestResetWaitsForALostClient(t *testing.T) {
 	b.reset(ResetClone{Clock: sceneHour})
 }
 
+// Each of these commands removes a clone's expiry, whose record also has the time of the lost client.
+func TestResetRemembersALostClient(t *testing.T) {
+	t.Parallel()
+	for name, detour := range map[string]func(id chunk.VolumeID) []Command{
+		"restore": func(id chunk.VolumeID) []Command {
+			return []Command{Delete{User: "bob", Path: "/pr"}, RestoreFile{User: "bob", Path: join(RecycleBin, TrashName("pr", id))}}
+		},
+		"protection": func(chunk.VolumeID) []Command {
+			return []Command{ProtectVolume{Path: "/pr", Protect: true}, ProtectVolume{Path: "/pr"}}
+		},
+	} {
+		t.Run(name, func(t *testing.T) {
+			b := newBranch(t, cloneAsPR)
+			b.must(Attach{Path: "/pr"}, Detach{Attachment: 1, Clock: sceneHour})
+			b.must(detour(b.at("/pr").ID)...)
+			b.wantRefusal(ResetClone{Clock: sceneHour}, Occupied, "may reconnect")
+		})
+	}
+}
+
 // The server dies before its reply. No retry may discard the new clone.
 func TestRepeatedResetKeepsTheNewClone(t *testing.T) {
 	t.Parallel()

@@ -285,7 +285,7 @@ func (c BeginUpdate) apply(s *State) (any, error) {
 	s.markChanged(&v)
 	var value any
 	if s.Format() >= 12 { // a standby volume cannot expire
-		value = v.removeExpiry(nil)
+		value = s.removeExpiry(&v)
 	}
 	put(s, v)
 	if had.Source != c.Source {
