@@ -139,7 +139,7 @@ func (v Volume) checkNoLostClient(clock uint64) error {
 	return refuse(Occupied, "a client of %s has lost its connection, and may reconnect: stop that client, and repeat localsnap clone reset in %v", v.Path, wait)
 }
 
-// replacement returns the command that creates the new clone. That command checks the owner's right to a named source.
+// replacement returns the command that creates the new clone.
 func (c ResetClone) replacement(s *State, old Volume) (clone Clone, err error) {
 	clone = Clone{
 		User: old.User, Time: c.Time, Clock: c.Clock, UUID: c.UUID, Lazy: true,
@@ -160,9 +160,13 @@ func (c ResetClone) replacement(s *State, old Volume) (clone Clone, err error) {
 	if err != nil {
 		return clone, err
 	}
-	if source.ID == old.ID {
+	switch {
+	case source.ID == old.ID:
 		return clone, refuse(Unsupported, "%s cannot be reset to its own snapshot: roll it back with localsnap snapshot rollback", old.Path)
+	case !snap.offeredTo(old.User):
+		return clone, refuse(NotOwner, "that snapshot is not shared with %s, the owner of %s: the snapshot's owner must first run localsnap snapshot share", old.User, old.Path)
 	}
+
 	clone.Size = max(old.Size, snap.Size)
 	return clone, nil
 }
@@ -177,12 +181,14 @@ func (s *State) originalSnapshot(v Volume) (uuid.UUID, error) {
 	// Both faults have one message, because a former guest must not learn whether the snapshot still exists.
 	n, err := s.SnapshotByUUID(Root, id, "")
 	live := err == nil && n.Status == SnapshotDone && s.volume(n.Volume).Trash == nil
-	permitted := owns(v.User, n.User) || n.Share.includes(v.User)
-	if !live || !permitted {
+	if !live || !n.offeredTo(v.User) {
 		return id, errNoSource(v, "was cloned from a snapshot that is deleted or no longer shared")
 	}
 	return id, nil
 }
+
+// offeredTo reports whether a user owns n or is its guest.
+func (n Snapshot) offeredTo(user string) bool { return owns(user, n.User) || n.Share.includes(user) }
 
 // pathOfSource returns the present path of the volume from which v was cloned, if the owner of v may know it.
 func (s *State) pathOfSource(v Volume) (string, error) {
@@ -226,8 +232,7 @@ func (d *Schedule) restarted(wall, clock uint64) *Schedule {
 	return new(Schedule{Every: d.Every, Keep: d.Keep, At: d.At}.dueAt(wall, clock))
 }
 
-// inherit gives the new clone v those settings of old that a Clone cannot express. It refuses another encryption. That
-// check comes last, because it must tell nothing about a snapshot that the owner may not clone.
+// inherit gives the new clone v those settings of old that a Clone cannot express. It refuses another encryption.
 func (s *State) inherit(v, old Volume) error {
 	switch {
 	case old.Encrypted && !v.Encrypted:

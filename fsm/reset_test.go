@@ -167,7 +167,7 @@ func TestResetFindsItsSource(t *testing.T) {
 		for _, user := range []string{"bob", Root} {
 			b.wantRefusal(ResetClone{User: user}, BadStatus, "/pr was cloned from a snapshot that is deleted or no longer shared: name a source")
 			b.wantRefusal(ResetClone{User: user, Newest: true}, BadStatus, "/pr was cloned from a volume that is deleted, unknown or no longer shared: name a source")
-			b.wantRefusal(ResetClone{User: user, Snapshot: takeV2.UUID}, NotOwner, "does not belong to bob")
+			b.wantRefusal(ResetClone{User: user, Snapshot: takeV2.UUID}, NotOwner, "is not shared with bob")
 		}
 	})
 
