@@ -17,11 +17,11 @@ func (c *volumeList) listTenants(ctx context.Context, a *access) error {
 	if err != nil {
 		return err
 	}
-	return a.show(volumes, func(w io.Writer) error { return printWithSources(w, volumes) })
+	return a.show(volumes, func(w io.Writer) error { return a.printWithSources(w, volumes) })
 }
 
-// printWithSources is printVolumes with a column for the sources of the clones.
-func printWithSources(w io.Writer, volumes []client.Relative) error {
+// printWithSources prints the table of volume list, with a column for the sources of the clones.
+func (a *access) printWithSources(w io.Writer, volumes []client.Relative) error {
 	unescaped := func(name string) string { return name } // the table escapes each cell
 	files, sources := make([]client.FileInfo, len(volumes)), make(map[string]string)
 	for i, v := range volumes {
@@ -31,6 +31,7 @@ func printWithSources(w io.Writer, volumes []client.Relative) error {
 		}
 	}
 
+	defer a.explainRisks(files...)
 	return printVolumes(w, files, optionalColumn{
 		header: "SOURCE",
 		needed: func(f client.FileInfo) bool { return f.Status != client.FileDone },

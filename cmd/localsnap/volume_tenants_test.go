@@ -38,14 +38,25 @@ func TestManagerFindsItsTenantsVolumes(t *testing.T) {
 	}
 
 	list, _ := run(0, "volume list --for-users dev-*")
-	if want := regexp.MustCompile(`^PATH .* EXPIRES +SOURCE\n/pr .* dev-ann .* /golden@v1 \(shared\)\n/scratch .* dev-bob .* -\n$`); !want.MatchString(list) {
+	if want := regexp.MustCompile(`^PATH .* EXPIRES .*SOURCE\n/pr .* dev-ann .* /golden@v1 \(shared\)\n/scratch .* dev-bob .* -\n$`); !want.MatchString(list) {
 		t.Errorf("the list is\n%s", list)
 	}
 	if list, _ := run(0, "volume list --for-users dev-* --label branch --json"); strings.Count(list, `"User"`) != 1 || !strings.Contains(list, `"Name": "v1"`) {
 		t.Errorf("the labeled volumes are\n%s", list)
 	}
+	if list, _ := run(0, "volume list --for-users dev-* --json"); strings.Count(list, `"Health"`) != 2 {
+		t.Errorf("not each volume has its health:\n%s", list)
+	}
 	run(1, "volume list --for-users ops-*")
 	run(2, "volume list /dir --for-users dev-*")
+
+	run(0, "snapshot create /golden@v2")
+	const reset = "clone reset /pr --user dev-ann --to /golden@v2"
+	if _, refusal := run(1, reset); !strings.HasSuffix(refusal, "must first run localsnap snapshot share\n") {
+		t.Errorf("a reset to an unshared snapshot tells a manager: %q", refusal)
+	}
+	run(0, "snapshot share /golden@v2 --with dev-ann")
+	run(0, reset)
 
 	const hint = "localsnap volume list --for-users 'dev-*'"
 	for _, command := range []string{"volume list -r", "volume list --label branch", "clone list /golden"} {

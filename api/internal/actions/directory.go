@@ -139,18 +139,24 @@ func renderFilesWith(health func(fsm.Volume) measure.Condition, m Metadata, s *f
 	for i, f := range files {
 		infos[i] = renderFile(m, s, now, f)
 		if f.Volume != nil {
-			c := health(*f.Volume)
-			infos[i].Backup, infos[i].Health, infos[i].Risk = renderBackup(s, *f.Volume, now), c.Health, c.Risk
-			infos[i].Move = renderOwnMove(s, *f.Volume, now)
-			if trash := f.Volume.Trash; trash != nil {
-				infos[i].DeletedFrom = trash.Path
-				if !trash.Kept {
-					infos[i].PurgedBy = now + s.TimeLeft(*trash, now)
-				}
-			}
+			addListedFields(&infos[i], s, now, *f.Volume, health(*f.Volume))
 		}
 	}
 	return &client.FilesReply{TotalCount: total, FileInfos: infos}
+}
+
+// addListedFields completes info with the fields that only the lists of volumes have.
+func addListedFields(info *client.FileInfo, s *fsm.State, now uint64, v fsm.Volume, c measure.Condition) {
+	info.Backup, info.Health, info.Risk = renderBackup(s, v, now), c.Health, c.Risk
+	info.Move = renderOwnMove(s, v, now)
+	if v.Trash == nil {
+		return
+	}
+
+	info.DeletedFrom = v.Trash.Path
+	if !v.Trash.Kept {
+		info.PurgedBy = now + s.TimeLeft(*v.Trash, now)
+	}
 }
 
 func renderFile(m Metadata, s *fsm.State, now uint64, f fsm.File) client.FileInfo {

@@ -6,6 +6,7 @@ import (
 	"github.com/localsnap/localsnap/api/client"
 	"github.com/localsnap/localsnap/api/internal/access"
 	"github.com/localsnap/localsnap/api/internal/apierror"
+	"github.com/localsnap/localsnap/api/internal/measure"
 	"github.com/localsnap/localsnap/fsm"
 )
 
@@ -55,8 +56,10 @@ func listTenantVolumes(p *params) operation {
 	return survey(func(m Metadata, s *fsm.State) (reply, error) {
 		volumes, total, err := s.TenantVolumes(tenants, label, page)
 		answer := &client.TenantVolumesReply{TotalCount: total, Volumes: make([]client.Relative, len(volumes))}
+		health := measure.VolumeHealth(m, s)
 		for i, r := range volumes {
 			answer.Volumes[i] = renderRelative(m, s, p.now, r)
+			addListedFields(&answer.Volumes[i].FileInfo, s, p.now, r.Volume, health(r.Volume))
 		}
 		return answer, err
 	})
