@@ -173,12 +173,8 @@ func (j cloneJobs) cycle(ctx context.Context, number int64) error {
 	if abandoned := number <= 3; abandoned {
 		return j.api.SetExpiry(ctx, client.SetExpiryRequest{User: user, File: path, ExpiresIn: 1})
 	}
-	return wait(ctx, "the deletion of "+path, func() (bool, error) {
-		err := j.api.DeleteFile(ctx, client.DeleteFileRequest{User: user, File: path, ID: clone.ID, Permanent: true})
-		if client.Refused(err, client.Occupied) { // the gateway is still looking for the new leader
-			return false, nil
-		}
-		return true, err
+	return onceDetached(ctx, path, func() error {
+		return j.api.DeleteFile(ctx, client.DeleteFileRequest{User: user, File: path, ID: clone.ID, Permanent: true})
 	})
 }
 
