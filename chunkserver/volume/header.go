@@ -5,6 +5,7 @@ import (
 	"context"
 	"encoding/binary"
 	"errors"
+	"slices"
 	"sync"
 
 	"github.com/localsnap/localsnap/chunkserver/buffer"
@@ -17,7 +18,8 @@ import (
 //   - One that removes the magic at the start of the header.
 //   - One that removes the magic of LUKS2's second header. A partitioner keeps the first bytes of a disk as boot code,
 //     but its GPT covers both headers.
-//   - One that ends the first sector with a boot signature. An MBR has only that sector.
+//   - One that adds the signature of an MBR or of a GPT's header. Those lie between the two magics, and a partitioner
+//     may write each in a request of its own.
 //
 // A volume without the first magic stays writable.
 
@@ -28,10 +30,21 @@ const (
 	secondMagic = "SKUL\xba\xbe"
 	// The second header follows the first, whose size is a power of two between these numbers of bytes.
 	minHeaderSize, maxHeaderSize = 16 << 10, 4 << 20
-
-	bootSignature   = "\x55\xaa"
-	bootSignatureAt = 510
 )
+
+// A tableSignature is a text by which a partition table is recognized, with its offset in the first two blocks.
+type tableSignature struct {
+	text string
+	at   uint64
+}
+
+// A GPT's header is in the second sector, and a sector has 512 or 4,096 bytes.
+var tableSignatures = []tableSignature{{"\x55\xaa", 510}, {"EFI PART", 512}, {"EFI PART", 4096}}
+
+// isIn reports whether a block that begins the volume has the signature.
+func (s tableSignature) isIn(first []byte) bool {
+	return s.at < uint64(len(first)) && bytes.HasPrefix(first[s.at:], []byte(s.text))
+}
 
 // headerGuard is the state of that protection for one attachment.
 type headerGuard struct {
@@ -54,10 +67,10 @@ func (w overwrite) alters(text string, at uint64) bool {
 	return w.src == nil || string(w.src[from-w.off:to-w.off]) != text[from-at:to-at]
 }
 
-// writes reports whether w stores all of a text at an offset.
-func (w overwrite) writes(text string, at uint64) bool {
-	covers := w.off <= at && at+uint64(len(text)) <= w.end
-	return covers && !w.alters(text, at)
+// writes reports whether w stores all of a signature.
+func (w overwrite) writes(s tableSignature) bool {
+	covers := w.off <= s.at && s.at+uint64(len(s.text)) <= w.end
+	return covers && !w.alters(s.text, s.at)
 }
 
 // isAtRisk reports whether writing src, or zeros if that is nil, from off to end could damage a protected header.
@@ -73,7 +86,7 @@ func (g *headerGuard) isAtRisk(off, end uint64, src []byte) bool {
 			return true
 		}
 	}
-	return w.alters(chunk.LUKSMagic, 0) || w.writes(bootSignature, bootSignatureAt)
+	return w.alters(chunk.LUKSMagic, 0) || slices.ContainsFunc(tableSignatures, w.writes)
 }
 
 // checkHeader returns ErrRemovesHeader if c must be refused. The caller has locked the blocks of c.
@@ -105,9 +118,8 @@ func (v *Volume) damagesHeader(ctx context.Context, w overwrite) (bool, error) {
 		return false, nil
 	}
 
-	// A key's salt in LUKS1 can look like a boot signature, and LUKS writes it again with each update.
-	hadSignature := bytes.HasPrefix(first[bootSignatureAt:], []byte(bootSignature))
-	addsSignature := w.writes(bootSignature, bootSignatureAt) && !hadSignature
+	// A key's salt in LUKS1 can look like an MBR's signature, and LUKS writes it again with each update.
+	addsSignature := slices.ContainsFunc(tableSignatures, func(s tableSignature) bool { return w.writes(s) && !s.isIn(first) })
 	if addsSignature || w.alters(chunk.LUKSMagic, 0) {
 		return true, nil
 	}

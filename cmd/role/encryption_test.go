@@ -204,10 +204,12 @@ func TestPartitionersKeepTheHeaders(t *testing.T) {
 			v.must(err, "open %s", path)
 
 			for name, err := range map[string]error{
-				"an MBR":          disk.WriteAt(v.ctx, slices.Concat(first[:510], []byte{0x55, 0xaa}), 0),
-				"a GPT's entries": disk.WriteAt(v.ctx, make([]byte, size), 1024),
-				"a byte":          disk.WriteAt(v.ctx, []byte{1}, size+5),
-				"a trim":          disk.Discard(v.ctx, chunk.BlockSize, disk.Size()-chunk.BlockSize),
+				"an MBR":                           disk.WriteAt(v.ctx, slices.Concat(first[:510], []byte{0x55, 0xaa}), 0),
+				"a GPT's header":                   disk.WriteAt(v.ctx, []byte("EFI PART"), 512),
+				"a GPT's header in a large sector": disk.WriteAt(v.ctx, slices.Concat([]byte("EFI PART"), block(0)[8:]), 4096),
+				"a GPT's entries":                  disk.WriteAt(v.ctx, make([]byte, size), 1024),
+				"a byte":                           disk.WriteAt(v.ctx, []byte{1}, size+5),
+				"a trim":                           disk.Discard(v.ctx, chunk.BlockSize, disk.Size()-chunk.BlockSize),
 			} {
 				if !errors.Is(err, volume.ErrRemovesHeader) {
 					t.Errorf("%s: %s returned %v", path, name, err)
