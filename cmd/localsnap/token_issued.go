@@ -4,6 +4,7 @@ import (
 	"context"
 	"fmt"
 	"slices"
+	"strings"
 
 	"github.com/dustin/go-humanize/english"
 
@@ -65,4 +66,24 @@ func (a *access) nameYoungerTokens(ended, remaining []client.Token) error {
 
 	a.warn("an administrator's token can create others, and these younger ones remain valid; after a theft, revoke each that you do not know")
 	return printTokens(a.err, younger)
+}
+
+// nameRevokedIssuers names the revoked tokens that a disabled user may have had as a manager, if tokens that they have
+// issued remain among all. The cluster has forgotten their users. So an issuer is a suspect if it has served a tenant of
+// one of the user's own tokens, or if the caller says that the user was a manager, and none of those tokens shows its tenants.
+func (a *access) nameRevokedIssuers(own, all []client.Token, wasManager bool) {
+	managing := slices.DeleteFunc(slices.Clone(own), func(t client.Token) bool { return t.ForUsers == "" })
+	mayBeTenant := func(t client.Token) bool {
+		if len(managing) == 0 {
+			return wasManager
+		}
+		return slices.ContainsFunc(managing, func(m client.Token) bool { return strings.HasPrefix(t.User, strings.TrimSuffix(m.ForUsers, "*")) })
+	}
+
+	for _, issuer := range revokedIssuers(all) {
+		if issued := issuedBy([]client.Token{issuer}, all); slices.ContainsFunc(issued, mayBeTenant) {
+			a.warn(fmt.Sprintf("a revoked token, which may have been this user's, has left %s valid, such as one of %s: after a theft, run localsnap token revoke %.16s --with-issued",
+				english.Plural(len(issued), "token", ""), word(issued[0].User), argument(issuer.Hash)))
+		}
+	}
 }

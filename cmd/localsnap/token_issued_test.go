@@ -1,6 +1,12 @@
 package main
 
 import (
+	"context"
+	"io"
+	"net/http"
+	"net/http/httptest"
+	"net/http/httputil"
+	"net/url"
 	"os"
 	"path/filepath"
 	"strings"
@@ -58,6 +64,45 @@ func TestEndedAccessNamesTheTokensThatRemain(t *testing.T) {
 		run(0, command+" --with-issued")
 		if list := run(0, "token list"); strings.Contains(list, issued) {
 			t.Errorf("%s --with-issued has left the token: %s", command, list)
+		}
+	}
+
+	// The command is killed after its first revocation. The manager has also rotated its token before.
+	former, formerHash := create(boss, client.CreateTokenRequest{For: "agency", ForUsers: "a-*"})
+	_, ofFormer := create(former, client.CreateTokenRequest{For: "a-1"})
+	run(0, "token revoke --keep-issued "+formerHash)
+	manager, _ := create(boss, client.CreateTokenRequest{For: "agency", ForUsers: "a-*"})
+	_, first := create(manager, client.CreateTokenRequest{For: "a-2"})
+	_, second := create(manager, client.CreateTokenRequest{For: "a-3"})
+
+	ctx, kill := context.WithCancel(t.Context())
+	defer kill()
+	server, err := url.Parse(anonymous.URLs()[0])
+	mustSucceed(t, err)
+	proxy := httputil.NewSingleHostReverseProxy(server)
+	proxy.ModifyResponse = func(r *http.Response) error {
+		if r.Request.FormValue("Action") == "RevokeToken" {
+			kill()
+		}
+		return nil
+	}
+	front := httptest.NewServer(proxy)
+	defer front.Close()
+	if execute(ctx, []string{"user", "disable", "agency", "--with-issued", "--servers", front.URL, "--token-file", tokenFile}, io.Discard, io.Discard) == 0 {
+		t.Error("the killed command has succeeded")
+	}
+
+	if output := run(1, "user disable agency"); strings.Contains(output, first) == strings.Contains(output, second) {
+		t.Errorf("the repeat must name the one token that remains: %s", output)
+	}
+	advice := "token revoke " + formerHash + " --with-issued"
+	if output := run(0, "user disable agency --with-issued"); !strings.Contains(output, advice) {
+		t.Errorf("the command does not name the manager's former token: %s", output)
+	}
+	run(0, advice)
+	for _, issued := range []string{ofFormer, first, second} {
+		if list := run(0, "token list"); strings.Contains(list, issued) {
+			t.Errorf("token %s remains: %s", issued, list)
 		}
 	}
 

@@ -136,19 +136,21 @@ func (c *userDisable) settleTokens(ctx context.Context, a *access) error {
 
 	isOwn := func(t client.Token) bool { return t.User == c.Name }
 	own := slices.DeleteFunc(slices.Clone(listed.Tokens), func(t client.Token) bool { return !isOwn(t) })
-	others := slices.DeleteFunc(listed.Tokens, isOwn)
+	others := slices.DeleteFunc(slices.Clone(listed.Tokens), isOwn)
 	if err := a.nameYoungerTokens(own, others); err != nil {
 		return err
 	}
 
-	switch issued := issuedBy(own, others); {
-	case c.KeepIssued:
+	if c.KeepIssued {
 		return nil
-	case c.WithIssued:
-		return c.revoke(ctx, a, issued)
-	default:
-		return a.reportIssued(issued, "localsnap user disable "+argument(c.Name)+" --with-issued")
 	}
+
+	a.nameRevokedIssuers(own, listed.Tokens, c.WithIssued)
+	issued := issuedBy(own, others)
+	if c.WithIssued {
+		return c.revoke(ctx, a, issued)
+	}
+	return a.reportIssued(issued, "localsnap user disable "+argument(c.Name)+" --with-issued")
 }
 
 // revoke revokes the issued tokens one by one, so that the user's own tokens stay for user enable.
