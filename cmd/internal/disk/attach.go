@@ -91,7 +91,7 @@ func (m *Machine) newDisk(w Wish) Disk {
 		d.Local, d.Fuse = w.Local, true
 	}
 	if d.Job {
-		d.Expires = w.Expires
+		d.Expires, d.InheritsGuests = w.Expires, w.InheritsGuests
 	}
 	if w.Copy {
 		d.Copy = path.Join(path.Dir(w.Volume), "copy-"+d.ID)

@@ -31,7 +31,8 @@ func (m *Machine) Detach(ctx context.Context, name string, force bool) error {
 }
 
 // DetachAndTell is Detach for a caller that can report a loss. lost is set if the disk had been disconnected before it
-// could be flushed, unless it is read-only or disposable. Docker and Kubernetes would only repeat a call that fails.
+// could be flushed, unless it is read-only, or its disposable clone has ended. Docker and Kubernetes would only repeat
+// a call that fails.
 func (m *Machine) DetachAndTell(ctx context.Context, name string, force bool) (lost bool, err error) {
 	if !m.host().isRoot() {
 		return false, ErrNoRights

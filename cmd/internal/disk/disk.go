@@ -210,6 +210,8 @@ type Wish struct {
 	// which the disk adopts. Volume then only describes the disk, and selects its key. Name must be unique.
 	// FileSystem applies only if the volume is empty.
 	Reservation string
+	// InheritsGuests declares that the draft names no guests, so its image gets only those of an earlier one.
+	InheritsGuests bool
 	// Transient lets [Machine.RemoveOrphans] remove the disk of a job once this process has exited.
 	Transient bool
 	// Local keeps the writes of a job on this machine until Save. It implies Fuse, but needs neither nbdfuse nor
@@ -245,7 +247,8 @@ type Disk struct {
 	Cacheable  bool   `json:",omitempty"` // its relay may read ahead; no other disk can change the content
 	Formatted  bool   `json:"-"`          // this call of Attach has created the file system
 
-	KnownErrors uint32 `json:",omitempty"` // the errors that the ext4 of a draft had counted before Mount
+	KnownErrors    uint32 `json:",omitempty"` // the errors that the ext4 of a draft had counted before Mount
+	InheritsGuests bool   `json:",omitempty"` // see Wish
 
 	Local   LocalStore `json:",omitzero"` // see Wish
 	Expires time.Time  `json:",omitzero"` // see Wish

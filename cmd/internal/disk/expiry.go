@@ -169,15 +169,21 @@ func (m *Machine) hasEnded(ctx context.Context, name string) bool {
 
 // wasKept reports whether a clone that was disposable when the disk was attached has become an ordinary one.
 func (m *Machine) wasKept(ctx context.Context, d Disk) bool {
+	clone, found := m.cloneOf(ctx, d)
+	return found && !clone.Disposable
+}
+
+// cloneOf returns the volume of a disposable disk, unless it is deleted or belongs to a job.
+func (m *Machine) cloneOf(ctx context.Context, d Disk) (clone client.FileInfo, found bool) {
 	if d.kind().isJob() || d.VolumeID == "" {
-		return false
+		return clone, false
 	}
 
 	reply, _ := call(ctx, m, m.API.ListFile, client.ListFileRequest{User: m.User, ID: d.VolumeID}) // fails if it is gone
 	for _, f := range reply.FileInfos {
-		if !f.Disposable && !strings.HasPrefix(f.File, client.RecycleBin+"/") {
-			return true
+		if !strings.HasPrefix(f.File, client.RecycleBin+"/") {
+			return f, true
 		}
 	}
-	return false
+	return clone, false
 }

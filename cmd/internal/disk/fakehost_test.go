@@ -42,9 +42,12 @@ type fakeHost struct {
 	expires                       time.Time
 	unmarked                      bool // the cluster does not know of the local writes
 	unprivileged, unserved, ended bool
-	hasGuests                     bool     // the next image would be shared
-	busyWith                      []string // the users of the disk
-	sandboxLasts                  int      // the number of searches that find a copy of the mount
+	hasGuests                     bool              // the next image would be shared
+	namesGuests                   bool              // the draft has guests of its own
+	isUpgrading                   bool              // the cluster still has format 17
+	files                         []client.FileInfo // the reply to ListFile
+	busyWith                      []string          // the users of the disk
+	sandboxLasts                  int               // the number of searches that find a copy of the mount
 	// fault returns the error of a step, or nil. A step that has occurred before has its count after its name.
 	fault func(step string) error
 
@@ -120,12 +123,19 @@ func (h *fakeHost) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 		client.Reply
 		Reservations []client.Reservation
 		Snapshots    []client.Snapshot
+		FileInfos    []client.FileInfo
 		Format       uint64
-	}{client.Reply{Message: "fake"}, []client.Reservation{{UUID: "claim", File: "/cache", Draft: h.isDraft, LocalWrites: localWrites}}, []client.Snapshot{{Name: "new"}}, 18}
+	}{client.Reply{Message: "fake"}, []client.Reservation{{UUID: "claim", File: "/cache", Draft: h.isDraft, LocalWrites: localWrites}}, []client.Snapshot{{Name: "new"}}, h.files, 18}
+	if h.isUpgrading {
+		reply.Format = 17
+	}
 
 	var err error
 	switch action := r.FormValue("Action"); {
 	case action == "GetCaller": // the client asks for the format
+	case action == "ListFile" && h.files != nil:
+	case action == "GetFileSnapshotInfo":
+		reply.Snapshots[0].SharedWithAll = h.hasGuests
 	case action == "DeleteReservation":
 		err = h.step(action, &h.has.reservation, false)
 	case !h.state().reservation:

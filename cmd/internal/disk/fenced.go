@@ -40,12 +40,19 @@ func (d Disk) wasFenced(dir string) bool {
 	return err == nil && string(ended) == d.Reservation
 }
 
-// hasLastingWrites reports whether the disk's user expects its writes to stay.
+// hasLastingWrites reports whether the disk's user expects its writes to stay. Those to a disposable clone must stay
+// until it expires or is deleted, because another disk can read them until then.
 func (m *Machine) hasLastingWrites(ctx context.Context, d Disk) bool {
 	if d.ReadOnly || d.Copy != "" {
 		return false
 	}
-	return !d.kind().isDisposable() || m.wasKept(ctx, d)
+	if !d.kind().isDisposable() {
+		return true
+	}
+
+	clone, found := m.cloneOf(ctx, d)
+	hasExpired := clone.Disposable && clone.ExpiryPostponed != ""
+	return found && !hasExpired
 }
 
 // showsEnd reports whether a refusal of the caller's credentials also shows that the disk's reservation has ended.

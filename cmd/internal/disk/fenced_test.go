@@ -16,13 +16,17 @@ func TestDetachTellsOfLostWrites(t *testing.T) {
 	for name, c := range map[string]struct {
 		change          func(*testing.T, *fakeHost, Disk)
 		readOnly, force bool
+		clone           *client.FileInfo // the disk's disposable clone, as the cluster lists it
 		lost            bool
 	}{
-		"flushed":           {change: func(*testing.T, *fakeHost, Disk) {}},
-		"rebooted":          {change: func(_ *testing.T, h *fakeHost, _ Disk) { h.has = remains{} }},
-		"fenced":            {change: fence, lost: true},
-		"fenced, read-only": {change: fence, readOnly: true},
-		"fenced, forced":    {change: fence, force: true},
+		"flushed":              {change: func(*testing.T, *fakeHost, Disk) {}},
+		"rebooted":             {change: func(_ *testing.T, h *fakeHost, _ Disk) { h.has = remains{} }},
+		"fenced":               {change: fence, lost: true},
+		"fenced, read-only":    {change: fence, readOnly: true},
+		"fenced, forced":       {change: fence, force: true},
+		"fenced, disposable":   {change: fence, clone: &client.FileInfo{File: "/db", Disposable: true}, lost: true},
+		"fenced by its expiry": {change: fence, clone: &client.FileInfo{File: "/db", Disposable: true, ExpiryPostponed: "in use"}},
+		"expired":              {change: fence, clone: &client.FileInfo{File: client.RecycleBin + "/db-1", Disposable: true}},
 		"fenced, and its device is gone": {lost: true, change: func(t *testing.T, h *fakeHost, d Disk) {
 			h.has.reservation = false
 			if err := h.machine.failIfReplaced(t.Context(), d, nil); !errors.Is(err, ErrReplaced) || h.state().device {
@@ -35,6 +39,9 @@ func TestDetachTellsOfLostWrites(t *testing.T) {
 			r, err := h.machine.open(t.Context(), "db", true)
 			must(t, err)
 			r.disk = Disk{Name: "db", Volume: "/db", ID: "id", Reservation: "claim", ReadOnly: c.readOnly, fakeHost: h}
+			if c.clone != nil {
+				r.disk.Disposable, r.disk.VolumeID, h.files = true, "1-1", []client.FileInfo{*c.clone}
+			}
 			must(t, r.write())
 			r.close()
 			h.has.device = true

@@ -19,7 +19,8 @@ const jobName = "job"
 
 // begin attaches and mounts the job's disk.
 func (h *fakeHost) begin(ctx context.Context) error {
-	if _, err := h.machine.Attach(ctx, Wish{Volume: "/cache", Name: jobName, Reservation: "claim", FileSystem: "xfs", Local: h.local, Expires: h.expires}); err != nil {
+	wish := Wish{Volume: "/cache", Name: jobName, Reservation: "claim", FileSystem: "xfs", Local: h.local, Expires: h.expires, InheritsGuests: !h.namesGuests}
+	if _, err := h.machine.Attach(ctx, wish); err != nil {
 		return err
 	}
 	return h.machine.Mount(ctx, jobName, h.dir)
@@ -139,6 +140,25 @@ func TestSaveRefuses(t *testing.T) {
 			}
 			h.checkRemains(t, c.remains)
 		})
+	}
+}
+
+// No trim reaches the fake mount, so each save is untrimmed.
+func TestUntrimmedSaveDuringAnUpgrade(t *testing.T) {
+	t.Parallel()
+	for name, c := range map[string]struct{ hasGuests, namesGuests, saved bool }{
+		"no guests":        {saved: true},
+		"inherited guests": {hasGuests: true},
+		"named guests":     {namesGuests: true},
+	} {
+		h := newFakeHost(t, true, false)
+		h.isUpgrading, h.hasGuests, h.namesGuests = true, c.hasGuests, c.namesGuests
+
+		err := h.play(t.Context(), true)
+		if succeeded := err == nil; succeeded != c.saved || h.saved != c.saved {
+			t.Errorf("%s: the save has ended with %v; saved: %v", name, err, h.saved)
+		}
+		h.checkRemains(t, remains{})
 	}
 }
 

@@ -5,6 +5,8 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"math"
+	"slices"
 	"time"
 
 	"github.com/localsnap/localsnap/api/client"
@@ -96,7 +98,8 @@ func (m *Machine) save(ctx context.Context, r *record, o SaveOptions) (client.Sn
 	patient := *m
 	patient.Timeout = cmp.Or(o.StallLimit, max(m.timeout(), r.disk.Patience))
 
-	if _, err := patient.reservation(ctx, r.disk); errors.Is(err, ErrReplaced) {
+	reserved, err := patient.reservation(ctx, r.disk)
+	if errors.Is(err, ErrReplaced) {
 		return client.Snapshot{}, errors.New(r.disk.expiry())
 	} else if err != nil {
 		return client.Snapshot{}, err
@@ -111,6 +114,12 @@ func (m *Machine) save(ctx context.Context, r *record, o SaveOptions) (client.Sn
 
 	request := client.SaveDraftRequest{User: m.User, UUID: r.disk.Reservation, Uploaded: r.disk.writesLocally(), Untrimmed: trimErr != nil}
 	reply, err := call(ctx, &patient, m.API.SaveDraft, request)
+	clusterCannotCheck := request.Untrimmed && client.Refused(err, client.NotSupported)
+	if clusterCannotCheck && patient.getsNoGuests(ctx, r.disk, reserved.File) {
+		request.Untrimmed = false
+		reply, err = call(ctx, &patient, m.API.SaveDraft, request)
+	}
+
 	switch {
 	case err != nil && trimErr != nil:
 		return client.Snapshot{}, fmt.Errorf("its trim has failed (%v): %w", trimErr, err)
@@ -122,4 +131,17 @@ func (m *Machine) save(ctx context.Context, r *record, o SaveOptions) (client.Sn
 		m.log().Warn(fmt.Sprintf("cannot trim %s, so do not share its new image, which may have the content of deleted files: %v", r.disk.Volume, trimErr))
 	}
 	return reply.Snapshots[0], nil
+}
+
+// getsNoGuests reports whether the image of a draft of the volume at a path will certainly have no guests. A cluster
+// that 0.14.0 still serves does not check that for an untrimmed save.
+func (m *Machine) getsNoGuests(ctx context.Context, d Disk, path string) bool {
+	if !d.InheritsGuests {
+		return false
+	}
+
+	request := client.SnapshotInfoRequest{User: m.User, File: path, Made: true, Page: client.Page{Limit: math.MaxInt32}}
+	reply, err := call(ctx, m, m.API.GetFileSnapshotInfo, request)
+	isShared := func(s client.Snapshot) bool { return s.SharedWithAll || len(s.SharedWith) > 0 }
+	return err == nil && !slices.ContainsFunc(reply.Snapshots, isShared)
 }

@@ -98,7 +98,7 @@ func (h *Holder) attach(ctx context.Context, c claim) error {
 		wish.Expires = time.Now().Add(spec.ExpiresIn)
 	}
 	if c.Draft {
-		wish.FileSystem = spec.Draft.FileSystem
+		wish.FileSystem, wish.InheritsGuests = spec.Draft.FileSystem, len(spec.Draft.With) == 0
 	}
 
 	d, err := h.Disks.Attach(ctx, wish)
