@@ -56,7 +56,7 @@ func (c Case) text() string {
 	case Written:
 		return "to keep the writes since the earlier restore"
 	case Unwritten:
-		return "to keep the writes from before it"
+		return "to keep the writes of the returned drives"
 	case Alone:
 		return "if the cluster has no other intact server"
 	}

@@ -17,8 +17,8 @@ func reportFork(e *examination) bool {
 	e.add(Finding{
 		Key: key("fork", ""), Severity: Problem, Title: "the drives have two histories",
 		What: "an earlier restore resumed on " + e.names(resumed) + ", without " + e.names(returned),
-		Why: "The leader cannot tell whether that restore was accepted, so I/O waits, and no drive changes. " +
-			"If it was never accepted, nothing was written since, and the returned drives may have later writes. Either choice is final.",
+		Why: "Each side may have writes that the other lacks, so I/O waits, and no drive changes. " +
+			"If you never accepted that restore, nothing was written since, so keep the returned drives. Either choice is final.",
 		Actions: slices.Concat(e.giveUpSide(returned, Written), e.giveUpSide(resumed, Unwritten)),
 	})
 	return true

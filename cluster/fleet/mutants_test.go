@@ -26,6 +26,8 @@ var decisionMutants = []mutants.Mutant{
 		Old: "const restoreSpan = 1 << 20", New: "const restoreSpan = chunk.Generation"},
 	{Name: "choose between two histories without evidence", File: "rerestore.go", By: "TestRestoreAgainAsksWithoutEvidence",
 		Old: "if len(fork.Returned) == 0 {", New: "if true {"},
+	{Name: "choose between two accepted histories", File: "rerestore.go", By: "TestRestoreAgainAsksAfterTwoAcceptances",
+		Old: "return laterRestore(epoch, changed) &&", New: "return false && laterRestore(epoch, changed) &&"},
 	{Name: "end the wait for newer drives at the acceptance", File: "partial.go", By: "TestRestoreWaitsForNewerDrivesAfterAcceptance",
 		Old: "if state.Lost(p.Name) {", New: "if state.Lost(p.Name) || !state.Unaccepted() {"},
 	{Name: "reject the drives for which copysets wait", File: "partial.go", By: "TestRestoreAdmitsLateDrivesForWaitingCopysets",

@@ -18,6 +18,7 @@ import (
 //   - It was accepted if this restore's source knows that, or if any replica has changed since. Its epochs then count.
 //   - Otherwise a replica that proves to be unchanged counts as what it was before (see ancestry.Resumption).
 //   - If a replica proves neither, the leader cannot tell. All copysets then wait, until an operator gives up one side.
+//     They also wait if each side has had an accepted restore of its own.
 
 // revivals is what the metadata knows about its own restores.
 type revivals struct {
@@ -112,8 +113,7 @@ func (a acceptedRestores) discount(id chunk.CopysetID, found map[chunk.Member]wi
 // isIntact reports whether a replica has all of its history.
 func isIntact(end wire.Sealed) bool { return end.Whole && end.Gap == 0 }
 
-// A Fork has the two sides of an earlier restore of which the leader cannot tell whether it was accepted. Either side
-// may have acknowledged writes that the other lacks.
+// A Fork has the two sides of an earlier restore, of which either may have acknowledged writes that the other lacks.
 type Fork struct {
 	Resumed  []chunk.ChunkserverID // they took part in that restore
 	Returned []chunk.ChunkserverID // they did not, and have replicas of the same copysets
@@ -155,19 +155,26 @@ func (f *Fleet) Fork() *Fork {
 	return &fork
 }
 
-// doubtfulRestore returns the orphans whose replicas may have changed after the last restore that is known to have been
-// accepted, and the latest epoch of those replicas.
+// doubtfulRestore returns the orphans whose latest epochs may not stand for their latest writes, and the latest of those epochs.
 func (f *Fleet) doubtfulRestore(orphans []chunk.Copyset, accepted acceptedRestores) (latest chunk.Epoch, disputed map[chunk.CopysetID]bool) {
-	lastAccepted := slices.Max(accepted)
-	waits := make(map[chunk.CopysetID]bool, len(orphans))
-	for _, config := range orphans {
-		waits[config.ID] = true
-	}
-
+	replicas := make(map[chunk.CopysetID][]wire.PastCopyset)
 	for _, s := range f.sessions {
 		for _, c := range s.Said.Recorded() {
+			replicas[c.ID] = append(replicas[c.ID], c)
+		}
+	}
+
+	lastAccepted := slices.Max(accepted)
+	for _, config := range orphans {
+		for _, c := range replicas[config.ID] {
 			epoch := accepted.rank(c.End, c.Resumption).Epoch
-			if waits[c.ID] && laterRestore(epoch, lastAccepted) {
+			isUnproven := laterRestore(epoch, lastAccepted)
+			hasMissed := func(other wire.PastCopyset) bool { // c has skipped a restore after which the other has changed
+				changed := other.Resumption.Changed
+				return laterRestore(epoch, changed) && laterRestore(changed, c.Resumption.From.Epoch)
+			}
+
+			if isUnproven || slices.ContainsFunc(replicas[config.ID], hasMissed) {
 				latest = max(latest, epoch)
 				set(&disputed, c.ID, true)
 			}

@@ -209,6 +209,32 @@ func TestRestoreAgainKeepsWritesAfterALookAtReturnedDrives(t *testing.T) {
 	})
 }
 
+// Each side has had an accepted restore with writes, so neither may overwrite the other.
+func TestRestoreAgainAsksAfterTwoAcceptances(t *testing.T) {
+	scenario(t, 8, func(w *world) {
+		s := w.beginTwoSides()
+		for _, sides := range [][2][]*chunkserver{{s.stale, s.fresh}, {s.fresh, s.stale}} {
+			running, lost := sides[0], sides[1]
+			w.restoreUnaccepted(s.older, running, lost)
+			for machine := range 3 - len(running) { // a write needs two replicas
+				w.newChunkserver(len(w.chunkservers) + machine).start()
+			}
+			w.acceptLosses(running[0])
+			w.accept()
+		}
+
+		w.restoreUnaccepted(s.older, slices.Concat(s.stale, s.fresh), nil)
+		fork := w.leader.fleet.Fork()
+		if fork == nil || len(fork.Resumed) != len(s.fresh) || len(fork.Returned) != len(s.stale) {
+			w.fail(final, "the leader sees the fork %v, and the copysets are %v", fork, w.configs())
+		}
+
+		w.giveUp(s.stale)
+		w.run(w.now+resumed, nil)
+		w.expectInSync(final, false)
+	})
+}
+
 // The source of the second restore is the first one, which has forgotten the returned drives. They may connect last.
 func TestRestoreAgainFromTheFirstRestore(t *testing.T) {
 	scenario(t, 12, func(w *world) {
