@@ -8,6 +8,8 @@ import (
 	"sync"
 	"testing"
 	"time"
+
+	"github.com/localsnap/localsnap/integration/testkit/pages"
 )
 
 // addressSite is the cluster of the install page with its address, on machines with systemd.
@@ -21,7 +23,7 @@ func newAddressSite(t *testing.T) *addressSite {
 	if !*withMachines {
 		t.Skip("runs with make chaos")
 	}
-	need(t, "haproxy", "keepalived", "nft", "curl")
+	need(t, "haproxy", "keepalived", "nft", "curl", "qemu-img", "sudo")
 
 	s := &addressSite{operator: operator{manual: manual{t, newBooted(t)}, ctx: testContext(t, 15*time.Minute)}}
 	s.install(s.ctx)
@@ -134,6 +136,8 @@ func TestAddress(t *testing.T) {
 		grep -w LOGIN '` + absolute(t, "../docs/install/machines.md") + `' | bash | grep '"Code":"0"'
 		(env -u LOCALSNAP_TLS localsnap volume list --servers 10.0.0.50:5555 --timeout 2s 2>&1 || true) | grep 'your login has this address'`)
 
+	s.runJobs()
+
 	// Without a quorum, a machine that boots uses its last settings.
 	s.handle(addressTools + "for i in 1 2 3; do cut_power $i; done; replug 2; boot 2")
 	await(`curl -fsS -m 2 --cacert admin/ca-cert.pem https://10.0.0.50:5555/healthz`)
@@ -153,6 +157,27 @@ func TestAddress(t *testing.T) {
 	s.holder(2)
 	do("localsnap cluster address remove")
 	await(`test -z "$(holders)"; for i in 1 2 4; do ssh root@10.0.0.$i '! systemctl is-active localsnap-balancer'; done`)
+}
+
+// runJobs makes the client machine a runner as the page on CI jobs does. A job then reads an image through the address,
+// once with the login and once with the variables of the page's workflows. The machine cannot mount a disk, so
+// TestRunPage in package nemesis runs the page's other jobs.
+func (s *addressSite) runJobs() {
+	s.t.Helper()
+	const page = "use/ci.md"
+	script := func(heading string) string { return pages.Join(examples(s.t, page, heading)).Script + "\n" }
+	job := script("Jobs without root")
+	path := absolute(s.t, "../docs/"+page)
+
+	s.admin(`grep 'token create ci .*--invite' '` + path + `' | bash -e
+		sed -n -E 's/^ +(LOCALSNAP_(SERVERS|TLS)): /export \1=/p' '` + path + `' >variables
+		scp bin/localsnap_*.deb ci.invitation variables root@` + clientHost + `:`)
+	s.on(s.ctx, clientHost, "apt install -y ./localsnap_*.deb\n"+script("Prepare a runner")+`
+		localsnap volume create /ci/golden 1G; localsnap snapshot create /ci/golden@v1
+		cp ~/.config/localsnap/login/token secret
+		`+job+script("Keep the token in a secret"))
+	s.on(s.ctx, clientHost, `. ./variables; export LOCALSNAP_TOKEN=$(cat secret)
+		`+job)
 }
 
 // TestAddressOutages breaks the address while each node is ready. The webhook must report that within a minute.
