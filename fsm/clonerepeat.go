@@ -58,9 +58,8 @@ func (c Clone) repeat(s *State, t Task, schedule *Schedule) (any, error) {
 		return nil, err
 	}
 
-	lacking := c.lackingSettings(s, v, schedule)
 	if s.Format() >= cloneSettingsFormat {
-		if len(lacking) > 0 {
+		if lacking := c.lackingSettings(s, v, schedule); len(lacking) > 0 {
 			return nil, refuse(Exists, "%s already exists with other settings: it %s; choose another name, or delete it first", v.Path, strings.Join(lacking, " and "))
 		}
 		if t, err = c.flattenExisting(s, t); err != nil {
@@ -68,7 +67,7 @@ func (c Clone) repeat(s *State, t Task, schedule *Schedule) (any, error) {
 		}
 	}
 
-	ofSettings := warnOfKeptSettings(v, append(lacking, c.harmlessDifferences(s, v)...))
+	ofSettings := s.warnOfKeptSettings(v, c.differences(s, v, schedule))
 	t.Warning = warning.Join(ofContent, ofSettings)
 	return t, nil
 }
@@ -91,23 +90,14 @@ func (c Clone) lackingSettings(s *State, v Volume, schedule *Schedule) (lacking 
 		lacking = append(lacking, "has only "+bytesize.Text(v.Size))
 	}
 
-	switch {
-	case schedule == nil:
-	case v.Schedule == nil:
-		lacking = append(lacking, "has no schedule")
-	case !s.sameSchedule(*schedule, *v.Schedule):
-		lacking = append(lacking, "has another schedule")
-	}
+	lacking = append(lacking, s.lackingSchedule(v, schedule)...)
 
 	if c.Label != "" && c.Label != v.Label {
 		lacking = append(lacking, fmt.Sprintf("lacks the label %q", c.Label))
 	}
 
-	switch expires := v.Expiry.At != 0; {
-	case expires && c.ExpiresIn == 0:
+	if expires, shouldExpire := v.Expiry.At != 0, c.ExpiresIn != 0; expires != shouldExpire {
 		lacking = append(lacking, c.describeExpiry(s, v))
-	case !expires && c.ExpiresIn != 0:
-		lacking = append(lacking, "does not expire")
 	}
 
 	switch {
@@ -130,38 +120,60 @@ func isOrIsNot(is bool, what string) string {
 	return "is not " + what
 }
 
-// harmlessDifferences is like lackingSettings, for the differences with which v still serves c.
-func (c Clone) harmlessDifferences(s *State, v Volume) (differences []string) {
-	if c.Size != 0 && c.Size < v.Size {
-		differences = append(differences, "has "+bytesize.Text(v.Size))
-	}
-	if c.Label == "" && v.Label != "" {
+// differences lists the settings in which the existing clone v differs from c at all. Old digests cover the words and
+// their order (see wording.go).
+func (c Clone) differences(s *State, v Volume, schedule *Schedule) (differences []string) {
+	if v.Label != c.Label {
 		differences = append(differences, fmt.Sprintf("has the label %q", v.Label))
 	}
 
 	// A prompt retry asks for a slightly later time, which needs no warning.
 	const maxRetryDelay = 30 * 1_000_000
 	at, wanted := v.Expiry.At, s.expiryTime(c.Clock, c.ExpiresIn)
-	sameTime := at <= wanted && wanted-at <= min(maxRetryDelay, c.ExpiresIn/2)
-	if bothExpire := at != 0 && wanted != 0; bothExpire && !sameTime {
+	if sameTime := at <= wanted && wanted-at <= min(maxRetryDelay, c.ExpiresIn/2); !sameTime {
 		differences = append(differences, c.describeExpiry(s, v))
 	}
-	return differences
+
+	if v.Expiry.Disposable != c.Disposable {
+		differences = append(differences, isOrIsNot(v.Expiry.Disposable, "disposable"))
+	}
+	if c.Size != 0 && c.Size != v.Size {
+		differences = append(differences, "has "+bytesize.Text(v.Size))
+	}
+	return append(differences, s.lackingSchedule(v, schedule)...)
+}
+
+// lackingSchedule says how v lacks a schedule, if one is requested.
+func (s *State) lackingSchedule(v Volume, schedule *Schedule) []string {
+	switch {
+	case schedule == nil:
+	case v.Schedule == nil:
+		return []string{"has no schedule"}
+	case !s.sameSchedule(*schedule, *v.Schedule):
+		return []string{"has another schedule"}
+	}
+	return nil
 }
 
 // describeExpiry says when v expires, as seen at the time of c.
 func (c Clone) describeExpiry(s *State, v Volume) string {
 	clock := max(s.Clock(), c.Clock)
-	if v.Expiry.At <= clock {
+	switch {
+	case v.Expiry.At == 0:
+		return "does not expire"
+	case v.Expiry.At <= clock:
 		return "has expired"
 	}
 	return fmt.Sprint("expires in ", duration(v.Expiry.At-clock).Round(time.Second))
 }
 
 // warnOfKeptSettings returns the warning about the differences of the existing clone v, or "" if there are none.
-func warnOfKeptSettings(v Volume, differences []string) string {
-	if len(differences) == 0 {
+func (s *State) warnOfKeptSettings(v Volume, differences []string) string {
+	switch {
+	case len(differences) == 0:
 		return ""
+	case s.Format() < wordingFormat:
+		return warning.UnchangedClone.With(v.Path, strings.Join(differences, " and "))
 	}
 	return warning.KeptSettings.With(v.Path, strings.Join(differences, " and "))
 }

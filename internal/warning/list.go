@@ -33,6 +33,9 @@ const (
 	// The clone has all that the request asks for. It is larger, has a label that the request does not mention, or keeps
 	// the time of expiry of the first attempt. From format 18 on, a clone that lacks a requested setting is refused.
 	KeptSettings template = "%s already exists and keeps its settings: it %s"
+
+	// No request gets this text. It is the wording of KeptSettings in logs from before format 13, whose digests cover it.
+	UnchangedClone template = "%s already exists and was not changed: it %s"
 )
 
 // Disposable clones.
