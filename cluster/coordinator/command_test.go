@@ -33,6 +33,7 @@ func TestClocksAreStampedOrExempt(t *testing.T) {
 		{fsm.Recover{}, stamped},
 		{fsm.RecoverGroup{}, stamped},
 		{fsm.RenewReservation{}, stamped},
+		{fsm.ResetClone{}, stamped},
 		{fsm.SetExpiry{}, stamped},
 		{fsm.SetSchedule{}, stamped},
 
