@@ -385,15 +385,17 @@ var shelves = porcupine.NondeterministicModel{
 	Step: func(state, input, output any) (next []any) {
 		for _, s := range state.(shelf).later() {
 			a := input.(asked)
-			after, want := a.do(s, a.fresh)
-			got, known := output.(answer)
-			if known {
-				after, known = after.learn(want, got)
-				if !known {
-					continue
+			for _, r := range s.outcomes(a.request) {
+				after, want := r.do(s, a.fresh)
+				got, known := output.(answer)
+				if known {
+					after, known = after.learn(want, got)
+					if !known {
+						continue
+					}
 				}
+				next = append(next, after)
 			}
-			next = append(next, after)
 		}
 		return next
 	},

@@ -253,6 +253,7 @@ func (r clone) do(s shelf, fresh string) (shelf, answer) {
 	to := &s[r.to]
 	switch {
 	case source != "" && to.origin == source: // a retry
+		to.flattening = to.flattening || !r.lazy && to.parent != ""
 		return s, answer{things: []thing{{uuid: to.task}}}
 	case n == nil:
 		return s, refused(client.NotExist)
@@ -263,6 +264,17 @@ func (r clone) do(s shelf, fresh string) (shelf, answer) {
 	}
 	*to = volume{size: from.size, origin: source, task: fresh, parent: source, flattening: !r.lazy}
 	return s, answer{things: []thing{{uuid: fresh}}}
+}
+
+// outcomes returns the requests whose effect r can have. Until an upgrade has raised the format to 18, a repeated clone
+// starts no flatten.
+func (s shelf) outcomes(r request) []request {
+	c, isClone := r.(clone)
+	if isRepeat := isClone && s[c.to].origin != ""; isRepeat && *previous != "" {
+		c.lazy = true
+		return []request{r, c}
+	}
+	return []request{r}
 }
 
 func (r flatten) query(path string) string {
@@ -402,6 +414,7 @@ func TestShelf(t *testing.T) {
 		"a purged snapshot is back":     {false, []step{made, taken, deleted, {snapshotInfo{at: 0}, ok()}, {snapshotInfo{uuid: "1"}, ok(x("1", client.SnapshotDeleting))}}},
 		"a snapshot loses its clone":    {false, []step{made, taken, {clone{to: 1, lazy: true}, ok(thing{uuid: "2"})}, deleted}},
 		"a flattened clone needs none":  {true, []step{made, taken, {clone{to: 1, lazy: true}, ok(thing{uuid: "2"})}, {flatten{uuid: "2"}, ok()}, deleted}},
+		"a repeat starts the flatten":   {true, []step{made, taken, {clone{to: 1, lazy: true}, ok(thing{uuid: "2"})}, {clone{uuid: "1", to: 1}, ok(thing{uuid: "2"})}, deleted}},
 		"a clone has one task":          {true, []step{made, taken, {clone{to: 1, lazy: true}, ok(thing{uuid: "2"})}, {clone{uuid: "1", to: 1}, ok(thing{uuid: "2"})}}},
 		"both generations make a clone": {true, []step{made, taken, {clone{to: 1, lazy: true}, ok(thing{uuid: "2"})}, {clone{uuid: "1", to: 1, lazy: true}, ok(thing{uuid: "2"})}}},
 	} {
