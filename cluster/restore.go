@@ -28,6 +28,10 @@ type Restore struct {
 	Source       string // the backup or the directory that the operator has named
 	Chunkservers int    // see [fsm.Revive]
 
+	// Seen is the number of chunkservers that the replaced cluster has seen, or 0. The restore waits for at least that many.
+	// The operator does not choose it, so it does not tell a repeat from another restore.
+	Seen int
+
 	// BeforeEntry, if not 0, is an entry in the directory's log that fails with a [BugError]. The restore omits that
 	// entry and all later ones.
 	BeforeEntry uint64
@@ -62,7 +66,7 @@ type restoreInput struct {
 
 // Run creates the member's directory. from is r.Source, or the backup that [Salvage] has made of it.
 func (r Restore) Run(from string) error {
-	return r.bootstrap(from, fsm.Revive{Time: uint64(time.Now().UnixMicro()), Chunkservers: r.Chunkservers})
+	return r.bootstrap(from, fsm.Revive{Time: uint64(time.Now().UnixMicro()), Chunkservers: max(r.Chunkservers, r.Seen)})
 }
 
 // Finished returns the time at which this restore has completed the member's directory, or the zero time if the directory

@@ -70,18 +70,28 @@ func restoreNode(q client.QuorumReply, damaged []*client.ServerDamage) []Action 
 	return slices.Concat(stop, steps(restore), rejoin, steps(nextSteps))
 }
 
-// IsLate reports whether a drive is rejected because the restored cluster has resumed without it.
-func IsLate(s client.Stranger) bool { return s.Cluster == "" && !s.Newer && s.CopyOf == 0 }
+// CountLate returns the number of drives that are rejected because the restored cluster has resumed without them.
+func CountLate(strangers []client.Stranger) (late int) {
+	for _, s := range strangers {
+		if s.Cluster == "" && !s.Newer && s.CopyOf == 0 {
+			late++
+		}
+	}
+	return late
+}
 
-// restoreAgain returns the steps that repeat an unaccepted restore on the leader's node.
+// restoreAgain returns the steps that repeat an unaccepted restore on the leader's node. The metadata does not know
+// the late drives. So the command names the number of all drives, or the cluster could resume without them again.
 func (e *examination) restoreAgain() []Action {
+	command := fmt.Sprintf("%s --chunkservers %d", nodeRestore, len(e.Fleet.Chunkservers)+CountLate(e.Fleet.Strangers))
+
 	var stop, restore []Action
 	for _, s := range e.Servers.Servers {
 		switch at := e.atServer(s); {
 		case s.Role != client.ServerLeader:
 			stop = append(stop, at.pause())
 		case at.manager == systemd:
-			restore = steps(at.run("", nodeRestore), nextSteps)
+			restore = steps(at.run("", command), nextSteps)
 		}
 	}
 

@@ -94,7 +94,7 @@ func TestStepsForADriveThatReturnsBeforeTheAcceptance(t *testing.T) {
 	e.Nodes.Nodes[1].Server, e.Nodes.Nodes[1].DroppedServer = "s2", ""
 	e.Servers.Servers = healthy().Servers.Servers[:2]
 	e.Fleet.Strangers = []client.Stranger{{Address: "c4", Copies: 3}}
-	expectInOrder(t, leadersVerdict(e).Findings(), "on m2: systemctl stop", "on m1: localsnap node restore\n", "localsnap cluster accept-access\n")
+	expectInOrder(t, leadersVerdict(e).Findings(), "on m2: systemctl stop", "on m1: localsnap node restore --chunkservers 4\n", "localsnap cluster accept-access\n")
 
 	e.Watch.Unaccepted = nil
 	expectInOrder(t, leadersVerdict(e).Findings(), "decide whether to keep them")

@@ -82,6 +82,8 @@ type clusterRestore struct {
 	Force   bool `help:"With --salvage, do not ask whether all other servers are stopped if the damage hides their addresses."`
 
 	BeforeEntry uint64 `placeholder:"N" help:"Omit this log entry and all later ones, because a bug stops all servers at it. localsnap doctor names the entry."`
+
+	seen int // localsnap node restore passes [cluster.Restore.Seen] here
 }
 
 func (*clusterRestore) Help() string {
@@ -186,7 +188,7 @@ func (c *clusterRestore) member(a *access) cluster.Config {
 }
 
 func (c *clusterRestore) request(a *access) cluster.Restore {
-	return cluster.Restore{Member: c.member(a), Source: c.From, Chunkservers: c.Chunkservers, BeforeEntry: c.BeforeEntry}
+	return cluster.Restore{Member: c.member(a), Source: c.From, Chunkservers: c.Chunkservers, Seen: c.seen, BeforeEntry: c.BeforeEntry}
 }
 
 // reportComplete prints the result of a restore that had already finished.

@@ -131,7 +131,7 @@ func (c *nodeRestore) restore(ctx context.Context, a *access, server *setup.Serv
 func (c *nodeRestore) clusterRestore(r cluster.Restore, self address.Member) *clusterRestore {
 	return &clusterRestore{
 		From: r.Source, Data: r.Member.Dir, ID: self.ID, Server: self,
-		Chunkservers: r.Chunkservers, BeforeEntry: r.BeforeEntry, Salvage: c.Salvage, Force: c.Yes,
+		Chunkservers: r.Chunkservers, seen: r.Seen, BeforeEntry: r.BeforeEntry, Salvage: c.Salvage, Force: c.Yes,
 	}
 }
 

@@ -31,12 +31,19 @@ type siteService struct {
 
 	changes []string // "stop" and "start", unless the node already was in that state
 	killAt  string   // the moment at which the command dies, such as "after stop"
+
+	afterStop func() // may be nil
 }
 
 func (u *siteService) Stopped(context.Context) bool { return u.site.stopped[u.id] }
 
 func (u *siteService) Stop(context.Context) error {
-	return u.change("stop", !u.site.stopped[u.id], u.site.stop)
+	return u.change("stop", !u.site.stopped[u.id], func(id string) {
+		u.site.stop(id)
+		if u.afterStop != nil {
+			u.afterStop()
+		}
+	})
 }
 
 func (u *siteService) Start(context.Context) error {
@@ -279,11 +286,43 @@ func TestNodeRestoreAgainForAReturnedDrive(t *testing.T) {
 	awaitResumption()
 	s.expectRestore("s1", "--yes", "already has a complete restore")
 
-	launch.Run(t, s.drives[2].role.Run)
+	stopReturned := launch.Run(t, s.drives[2].role.Run)
 	restoresAgain := func(f doctor.Finding) bool { return strings.Contains(f.Do, "on s1: localsnap node restore") }
 	polltest.Await(t, "doctor to advise another restore", func() bool { return slices.ContainsFunc(s.findings(s.noRoles), restoresAgain) })
-	s.expectRestore("s1", "--yes", restored, "stop", "start")
+
+	// The cluster must wait for the returned drive, however much sooner the others connect.
+	unit := &siteService{site: s, id: "s1", afterStop: stopReturned}
+	if out, err := unit.restore("--yes"); err != nil || !strings.Contains(out, restored) {
+		t.Fatalf("the second restore: %v\n%s", err, out)
+	}
+	polltest.Await(t, "two drives to connect again", func() bool { return len(connectedDrives(s.ctx, leader)) == 2 })
+	if awaited := s.awaitedDrives(); awaited != 3 {
+		t.Fatalf("the restore waits for %d drives, want 3", awaited)
+	}
+
+	launch.Run(t, s.drives[2].role.Run)
 	polltest.Await(t, "all drives to connect", func() bool { return len(connectedDrives(s.ctx, leader)) == 3 })
+	awaitResumption()
+}
+
+// awaitedDrives returns the number of drives for which the restored metadata waits.
+func (s *serverSite) awaitedDrives() (awaited int) {
+	s.run("cluster", "backup", s.backup())
+	backup, err := os.ReadFile(s.backup())
+	var content io.Reader
+	if err == nil {
+		content, err = fsm.Unpack(bytes.NewReader(backup))
+	}
+	if err == nil {
+		err = fsm.CheckBackup(content, func(state *fsm.State) error {
+			awaited = state.Awaited()
+			return nil
+		})
+	}
+	if err != nil {
+		s.t.Fatal(err)
+	}
+	return awaited
 }
 
 // connectedDrives returns the IDs of the chunkservers that are connected to the leader.

@@ -6,7 +6,6 @@ import (
 	"fmt"
 	"os"
 	"path/filepath"
-	"slices"
 
 	"github.com/localsnap/localsnap/api/client"
 	"github.com/localsnap/localsnap/api/doctor"
@@ -55,9 +54,11 @@ func (s *Server) Restore(ctx context.Context, r Restore) (result RestoreResult, 
 		return result, err
 	}
 	if leads && r.Request.Repeats() {
-		if r.hasLateDrive, err = s.rejectsLateDrive(ctx); err != nil {
+		known, late, err := s.countDrives(ctx)
+		if err != nil {
 			return result, err
 		}
+		r.hasLateDrive, r.Request.Seen = late > 0, known+late
 		if !r.hasLateDrive {
 			result.Repeated = true
 			result.RestoredState, err = r.Request.Restored()
@@ -77,15 +78,16 @@ func (s *Server) Restore(ctx context.Context, r Restore) (result RestoreResult, 
 	return result, s.start(ctx)
 }
 
-// rejectsLateDrive reports whether the server's cluster rejects a drive, because it has resumed without that drive.
-func (s *Server) rejectsLateDrive(ctx context.Context) (bool, error) {
+// countDrives returns the numbers of the drives that the server's cluster knows, and of those that it rejects because
+// it has resumed without them.
+func (s *Server) countDrives(ctx context.Context) (known, late int, err error) {
 	ctx, cancel := context.WithTimeout(ctx, s.Timeout)
 	defer cancel()
 	reply, err := s.ownClient().ListChunkservers(ctx, client.ListChunkserversRequest{})
 	if err != nil {
-		return false, fmt.Errorf("ask the leader for the drives that it rejects: %w", err)
+		return 0, 0, fmt.Errorf("ask the leader for the drives that it rejects: %w", err)
 	}
-	return slices.ContainsFunc(reply.Strangers, doctor.IsLate), nil
+	return len(reply.Chunkservers), doctor.CountLate(reply.Strangers), nil
 }
 
 // restoreFiles leaves the node stopped, with the restored files in its server's directory.
