@@ -289,7 +289,7 @@ func (d *deletionStep) flattenForeignClones(v Volume) {
 // releaseDirectory removes dir once the user has nothing below it. If files of other users remain, it gives dir to another user.
 // It continues with the user's directories above, so that the number of passes does not grow with their depth.
 func (d *deletionStep) releaseDirectory(dir Directory) {
-	var heir string // the same for all those directories
+	var heir string // the next owner of dir, and of each directory above it that is not removed
 	for d.budget.spend(1); dir.User == d.user && !d.ownsBelow(dir.Path); d.budget.spend(1) {
 		if d.atomically(func() error { return dir.delete(d.State) }) != nil {
 			if heir == "" {

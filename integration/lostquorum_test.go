@@ -91,7 +91,8 @@ func (s *addressSite) attachThroughAddress() (resume func()) {
 
 	s.awaitAdmin("test -e attached")
 	return func() {
-		if signal("resume"); failure != nil {
+		signal("resume")
+		if failure != nil {
 			s.t.Fatal("the disk has not survived")
 		}
 	}

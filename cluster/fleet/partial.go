@@ -75,7 +75,7 @@ func (f *Fleet) resumedFrom(config chunk.Copyset, accepted acceptedRestores) (fr
 		case i < 0:
 		case f.revivals.follow(recorded[i].End.Epoch):
 			from = from.Later(accepted.rank(recorded[i].End, recorded[i].Resumption))
-		default: // it has registered again since
+		default: // the member has registered again since the copyset resumed, so its record has that position
 			from = from.Later(recorded[i].Resumption.From)
 		}
 	}

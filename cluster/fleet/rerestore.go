@@ -98,7 +98,8 @@ func (a acceptedRestores) discount(id chunk.CopysetID, found map[chunk.Member]wi
 			end.Whole, end.Epoch, end.LSN = false, ranks[m].Epoch, ranks[m].LSN
 			discounted[m] = end
 		}
-		promotedLeads = promotedLeads || promoted && isIntact(end) && ranks[m] == ranks[best]
+		leads := isIntact(end) && ranks[m] == ranks[best]
+		promotedLeads = promotedLeads || promoted && leads
 	}
 
 	// The epochs of the restore would hide such a replica from assemble.

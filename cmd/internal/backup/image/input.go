@@ -34,7 +34,7 @@ type Input struct {
 	limit  int64  // of Size
 	header []byte // the first probeSize bytes of the unpacked image
 
-	allowTruncated bool // see Options
+	allowTruncated bool // accept a raw image that is shorter than its partition table or file system
 
 	stream io.Reader          // set if the file is packed or not seekable
 	qemu   *qemuImage         // set if the file is not a stream, and its format is not Raw
