@@ -19,7 +19,7 @@ func BenchmarkListFile(b *testing.B) {
 		entries := make([]fsm.LogEntry, batch)
 		for j := range entries {
 			c := fsm.CreateVolume{User: "ann", Path: fmt.Sprintf("/v%d", i+j), Size: 1 << 30}
-			entries[j] = fsm.LogEntry{Index: w.fsm.Applied() + 1 + uint64(j), Data: fsm.Encode(c)}
+			entries[j] = fsm.LogEntry{Index: w.fsm.Applied() + 1 + uint64(j), Data: fsm.Encode(c, fsm.Format)}
 		}
 		w.fsm.Apply(entries)
 	}

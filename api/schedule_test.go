@@ -14,11 +14,10 @@ import (
 type admittingWorld struct{ *world }
 
 func (w admittingWorld) Do(ctx context.Context, c fsm.Command) (any, error) {
-	admitted, err := w.fsm.Admit(c)
-	if err != nil {
+	if _, err := w.fsm.Admit(c); err != nil {
 		return nil, err
 	}
-	return w.world.Do(ctx, admitted)
+	return w.world.Do(ctx, c)
 }
 
 // A server of the last release would stop at a schedule with a time of day, so both the client and the leader refuse it.

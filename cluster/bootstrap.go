@@ -206,7 +206,7 @@ func revive(state *fsm.FSM, revival fsm.Revive) (source RestoredState, _ error) 
 		return source, err
 	}
 	for _, c := range []fsm.Command{fsm.Upgrade{Format: fsm.Format}, revival} {
-		if r := state.Apply([]fsm.LogEntry{{Index: state.Applied() + 1, Data: fsm.Encode(c)}})[0]; r.Err != nil {
+		if r := state.Apply([]fsm.LogEntry{{Index: state.Applied() + 1, Data: fsm.Encode(c, fsm.Format)}})[0]; r.Err != nil {
 			return source, r.Err
 		}
 	}

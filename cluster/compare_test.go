@@ -25,7 +25,7 @@ func TestDifferentStateEndsMember(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		state.Apply([]fsm.LogEntry{{Index: state.Applied() + 1, Data: fsm.Encode(register(1, "another"))}})
+		state.Apply([]fsm.LogEntry{{Index: state.Applied() + 1, Data: fsm.Encode(register(1, "another"), fsm.Format)}})
 		if err := state.Close(); err != nil {
 			t.Fatal(err)
 		}

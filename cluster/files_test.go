@@ -47,8 +47,8 @@ func TestRestartAll(t *testing.T) {
 		"log, state lost":      {false, func(t *testing.T, dir string) { remove(t, filepath.Join(dir, "fsm.db")) }},
 		"snapshot, state lost": {true, func(t *testing.T, dir string) { remove(t, filepath.Join(dir, "fsm.db")) }},
 		"a bit of the state flipped": {false, damage(func(b []byte) []byte {
-			i := bytes.LastIndex(b, []byte(`"Address":"19"`)) // of a record: bbolt does not notice
-			b[i+len(`"Address":"1`)] ^= 1
+			address := []byte("\x03\x0219") // the field's number, its length and its text in a record: bbolt does not notice
+			b[bytes.LastIndex(b, address)+len(address)-1] ^= 1
 			return b
 		})},
 		"pages of the state zeroed": {true, damage(func(b []byte) []byte { clear(b[2*4096 : 4*4096]); return b })},

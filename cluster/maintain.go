@@ -107,12 +107,12 @@ func (n *Node) upgrade(ctx context.Context) error {
 	}
 	// Ask again under the membership lock, so that no server joins unchecked.
 	return n.reconfigure(ctx, func(seats []raftMember) (change, error) {
-		format := agreed(seats)
-		if format <= n.format() {
+		format, current := agreed(seats), n.format()
+		if format <= current {
 			return nil, nil
 		}
 		n.config.Log.Info("cluster: raising the metadata format; older versions can no longer join", "format", format)
-		return func() raft.Future { return n.raft.Apply(fsm.Encode(fsm.Upgrade{Format: format}), 0) }, nil
+		return func() raft.Future { return n.raft.Apply(fsm.Encode(fsm.Upgrade{Format: format}, current), 0) }, nil
 	})
 }
 

@@ -205,11 +205,11 @@ func (n *Node) Failed() <-chan error { return n.failed }
 // context's error.
 func (n *Node) Apply(ctx context.Context, c fsm.Command) (any, error) {
 	future, err := n.submit(ctx, n.pending.add, func() raft.Future {
-		known, err := n.state.Admit(c)
+		entry, err := n.state.Admit(c)
 		if err != nil {
 			return unchanged{n.stateError(err)}
 		}
-		return n.propose(fsm.Encode(known))
+		return n.propose(entry)
 	})
 	if err != nil {
 		return nil, fmt.Errorf("apply %T: %w", c, err)

@@ -64,7 +64,7 @@ func (r purgeRig) confirm(order fsm.PurgeOrder) error {
 // diverge applies a command to the state of one member, in the place of a barrier.
 func (r purgeRig) diverge(n *Node, c fsm.Command) {
 	r.until("a barrier", func() bool { return r.lead.barrier(r.t.Context()) == nil })
-	if result := n.state.Apply([]fsm.LogEntry{{Index: n.state.Applied() + 1, Data: fsm.Encode(c)}})[0]; result.Err != nil {
+	if result := n.state.Apply([]fsm.LogEntry{{Index: n.state.Applied() + 1, Data: fsm.Encode(c, fsm.Format)}})[0]; result.Err != nil {
 		r.t.Fatal(result.Err)
 	}
 	r.put(1, "a command that all members apply")

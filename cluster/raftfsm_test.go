@@ -33,7 +33,7 @@ func newMachine(t *testing.T) *machine {
 }
 
 func command(index uint64, c fsm.Command) *raft.Log {
-	return &raft.Log{Index: index, Type: raft.LogCommand, Data: fsm.Encode(c)}
+	return &raft.Log{Index: index, Type: raft.LogCommand, Data: fsm.Encode(c, fsm.Format)}
 }
 
 // persisted returns the serialized snapshot.
@@ -82,10 +82,10 @@ func TestLongCommandsAreNoSlowDisk(t *testing.T) {
 		m := newMachine(t)
 		var entries []fsm.LogEntry
 		for i := range uint64(300) {
-			entries = append(entries, fsm.LogEntry{Index: i + 1, Data: fsm.Encode(fsm.CreateVolume{User: "ann", Path: fmt.Sprint("/", i), Size: 1 << 30})})
+			entries = append(entries, fsm.LogEntry{Index: i + 1, Data: fsm.Encode(fsm.CreateVolume{User: "ann", Path: fmt.Sprint("/", i), Size: 1 << 30}, fsm.Format)})
 		}
 		pool := fsm.CreatePool{Name: fsm.DefaultPool, Copysets: []chunk.Copyset{{Epoch: 1, Members: []chunk.Member{{Chunkserver: 1, State: chunk.InSync}}}}}
-		m.state.Apply(append(entries, fsm.LogEntry{Index: 301, Data: fsm.Encode(register(1, "one"))}, fsm.LogEntry{Index: 302, Data: fsm.Encode(pool)}))
+		m.state.Apply(append(entries, fsm.LogEntry{Index: 301, Data: fsm.Encode(register(1, "one"), fsm.Format)}, fsm.LogEntry{Index: 302, Data: fsm.Encode(pool, fsm.Format)}))
 		m.disk = newGuard(nowhere{}, "raft.db", time.Millisecond)
 		for i, long := range []fsm.Command{fsm.Upgrade{Format: fsm.Format}, revival} {
 			if r, ok := m.Apply(command(400+uint64(i), long)).(fsm.Result); !ok || r.Err != nil || m.disk.err() != nil {

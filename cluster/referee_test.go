@@ -227,7 +227,7 @@ func (r *referee) write(ctx context.Context, n *Node) error {
 	number := uint64(len(r.writes))
 	w := &clientWrite{key: number % refereeKeys, value: fmt.Sprint("value", number)}
 	command := register(w.key, w.value)
-	r.writes[string(fsm.Encode(command))] = w
+	r.writes[string(fsm.Encode(command, fsm.Format))] = w
 	r.mu.Unlock()
 
 	_, err := n.Apply(ctx, command)

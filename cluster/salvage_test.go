@@ -63,7 +63,7 @@ func TestSalvageIgnoresOverwrittenEntries(t *testing.T) {
 	check(t, err)
 	store := func(first, last, term, maxCommitted uint64, name string) []byte {
 		for i := first; i <= last; i++ {
-			entry := &raft.Log{Index: i, Term: term, Data: fsm.Encode(fsm.CreateDir{User: "ann", Path: fmt.Sprint("/", name, i)})}
+			entry := &raft.Log{Index: i, Term: term, Data: fsm.Encode(fsm.CreateDir{User: "ann", Path: fmt.Sprint("/", name, i)}, fsm.Format)}
 			entry.Extensions = mark(entry, min(i-1, maxCommitted))
 			check(t, log.StoreLog(entry))
 		}

@@ -54,7 +54,7 @@ func (s *State) LastChange() LastChange {
 // awaitAcceptance makes the state unaccepted.
 func (s *State) awaitAcceptance(source LastChange) {
 	if s.Format() >= acceptanceFormat {
-		must(s.bucket(bucketMeta).Put(keyUnaccepted, marshal(source)))
+		putMeta(s, keyUnaccepted, source)
 	}
 }
 

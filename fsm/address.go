@@ -39,7 +39,7 @@ func (s *State) Address() Address {
 	return a
 }
 
-func (s *State) putAddress(a Address) { must(s.bucket(bucketMeta).Put(keyAddress, marshal(a))) }
+func (s *State) putAddress(a Address) { putMeta(s, keyAddress, a) }
 
 func (a Address) findClient(network netip.Prefix) (i int, found bool) {
 	return slices.BinarySearchFunc(a.Clients, network, func(c PlainClient, n netip.Prefix) int { return c.Network.Compare(n) })

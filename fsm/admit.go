@@ -35,24 +35,27 @@ func gateOf(field reflect.StructField) gate {
 	return gate{format: format, refuses: outcome == "refuse"}
 }
 
-// Admit returns c in a form that every server understands, by clearing the fields that are newer
+// Admit returns the log encoding of c in a form that every server understands, by clearing the fields that are newer
 // than the state's format. It returns an Unsupported error if the command itself is newer, or if it
 // depends on such a field. It returns [ErrUnaccepted] if the command must wait for the acceptance of a restore.
-func (f *FSM) Admit(c Command) (Command, error) {
+func (f *FSM) Admit(c Command) (entry []byte, err error) {
 	if f.admitsAll.Load() {
-		return c, nil
+		return Encode(c, Format), nil
 	}
 
 	var format uint64
-	err := f.View(func(s *State) error {
+	err = f.View(func(s *State) error {
 		format = s.Format()
 		f.admitsAll.Store(format == Format && !s.Unaccepted())
 		return s.CheckAccepted(c)
 	})
+	if err == nil {
+		c, err = admit(c, format)
+	}
 	if err != nil {
 		return nil, err
 	}
-	return admit(c, format)
+	return Encode(c, format), nil
 }
 
 var errNotUpgraded = refuse(Unsupported, "this operation requires that every metadata server runs the current version: finish the upgrade, and start or remove servers that are down")

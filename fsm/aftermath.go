@@ -28,7 +28,7 @@ func (s *State) aftermath() (a aftermath, recorded bool) {
 	return lookUp[aftermath](s.bucket(bucketMeta), keyAftermath)
 }
 
-func (s *State) putAftermath(a aftermath) { must(s.bucket(bucketMeta).Put(keyAftermath, marshal(a))) }
+func (s *State) putAftermath(a aftermath) { putMeta(s, keyAftermath, a) }
 
 // recordAftermath must precede the changes of a restore. The source may itself be restored, so the record keeps
 // the earlier items that still apply.

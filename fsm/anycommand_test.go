@@ -142,7 +142,7 @@ func (w *walk) addFile() {
 }
 
 func (w *walk) applyToFile(c Command) Result {
-	return w.file.Apply([]LogEntry{{Index: w.file.Applied() + 1, Data: Encode(c)}})[0]
+	return w.file.Apply([]LogEntry{{Index: w.file.Applied() + 1, Data: Encode(c, Format)}})[0]
 }
 
 func (w *walk) run() {
@@ -188,7 +188,7 @@ func (w *walk) apply(c Command) (value any) {
 	}
 
 	// The log's encoding replaces invalid text, and separates the command from the state's memory.
-	c, err = decode(Encode(c))
+	c, err = decode(Encode(c, w.State().Format()))
 	must(err)
 	w.history = append(w.history, c)
 	w.tally.commands++
@@ -348,7 +348,7 @@ func (w *walk) report(c Command, what, details string) {
 	var example strings.Builder
 	fmt.Fprintf(&example, "%s %.500s\n  in walk %d, format %d, after:\n", nameOf(c), what, w.number, w.State().Format())
 	for _, c := range w.history {
-		fmt.Fprintf(&example, "    %s%.600s\n", nameOf(c), marshal(withoutKey(c)))
+		fmt.Fprintf(&example, "    %s%.600s\n", nameOf(c), marshalJSON(withoutKey(c)))
 	}
 	example.WriteString(details)
 

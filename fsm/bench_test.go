@@ -23,7 +23,7 @@ func do100(b *testing.B, f *FSM) {
 	var batch []LogEntry
 	for i := range uint64(100) {
 		index := f.Applied() + 1 + i
-		batch = append(batch, LogEntry{Index: index, Data: Encode(CreateVolume{User: "ann", Path: fmt.Sprintf("/%d", index), Size: gib})})
+		batch = append(batch, LogEntry{Index: index, Data: Encode(CreateVolume{User: "ann", Path: fmt.Sprintf("/%d", index), Size: gib}, Format)})
 	}
 	for _, r := range f.Apply(batch) {
 		if r.Err != nil {
@@ -40,7 +40,7 @@ func BenchmarkList(b *testing.B) {
 		do100(b, f)
 	}
 	began := time.Now()
-	f.Apply([]LogEntry{{Index: f.Applied() + 1, Data: Encode(Upgrade{Format: Format})}})
+	f.Apply([]LogEntry{{Index: f.Applied() + 1, Data: Encode(Upgrade{Format: Format}, Format)}})
 	b.Logf("upgraded in %v", time.Since(began))
 	const total = 100_001
 	list := func(b *testing.B, p Page, want int) {
@@ -72,9 +72,9 @@ func BenchmarkList(b *testing.B) {
 func BenchmarkSnapshots(b *testing.B) {
 	f := open(b)
 	var batch []LogEntry
-	batch = append(batch, LogEntry{Index: 1, Data: Encode(CreateVolume{User: "ann", Path: "/a", Size: gib})})
+	batch = append(batch, LogEntry{Index: 1, Data: Encode(CreateVolume{User: "ann", Path: "/a", Size: gib}, Format)})
 	for i := range uint64(1024) {
-		batch = append(batch, LogEntry{Index: 2 + i, Data: Encode(CreateSnapshot{User: "ann", Path: "/a", Name: fmt.Sprint(i), UUID: id(1 + i)})})
+		batch = append(batch, LogEntry{Index: 2 + i, Data: Encode(CreateSnapshot{User: "ann", Path: "/a", Name: fmt.Sprint(i), UUID: id(1 + i)}, Format)})
 	}
 	f.Apply(batch)
 	for _, offset := range []int{0, 507, 1014} {

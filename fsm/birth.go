@@ -82,8 +82,13 @@ func (s *State) mayHaveLostReceipt(c Once) bool {
 }
 
 // receiptNumber returns the number of a stored receipt, or 0 if it has none. A busy cluster drops a receipt for each
-// request, so this reads the record's first field without decoding the others.
+// request, so this reads only the first field of JSON, which is slow to decode.
 func receiptNumber(data []byte) uint64 {
+	if isBinary(data) {
+		record, _ := splitReceipt(data)
+		return parse[receiptRecord](record).Number
+	}
+
 	rest, numbered := bytes.CutPrefix(data, []byte(`{"Number":`))
 	if !numbered {
 		return 0

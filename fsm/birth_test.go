@@ -107,7 +107,7 @@ func TestEvictionsRefuseNoRecentBirth(t *testing.T) {
 
 		for i := range 2 * maxReceipts / weight {
 			key := RequestKey{User: fmt.Sprint(i % users), Key: fmt.Sprint(i)}
-			s.storeReceipt(key, uint64(i), append(Receipt{}.encode(s.nextReceiptNumber(), 0), padding...))
+			s.storeReceipt(key, uint64(i), joinReceipt(Receipt{Undo: &padding}.encode(s.nextReceiptNumber(), 0, Format), ""))
 
 			next, dropped := s.ReceiptNumbers()
 			if dropped != 0 && next-dropped < minReceiptsKept {
@@ -151,7 +151,7 @@ func TestFormat14HasNoBirths(t *testing.T) {
 	}
 
 	request.Birth = 1
-	if admitted, err := f.Admit(request); err != nil || admitted.(Once).Birth != 0 {
+	if admitted, err := admitted(f, request); err != nil || admitted.(Once).Birth != 0 {
 		t.Errorf("older servers get %+v, %v", admitted, err)
 	}
 

@@ -166,7 +166,7 @@ func (b *bucket) verifyGap(key []byte) {
 
 func (b *bucket) put(key, value []byte) error {
 	old, replaced := b.get(key)
-	b.tx.undo.add(earlierRecord{table: table{bucket: b}, key: key, value: old})
+	b.tx.undo.add(earlierRecord{table: table{bucket: b}, key: key, forms: forms{value: old}})
 	stored, sum := b.pack(key, value)
 	b.addToSum(sum - replaced)
 	b.growth += int64(recordHeaderLen+len(key)+len(stored)) - b.recordLen(key, old)
@@ -179,7 +179,7 @@ func (b *bucket) put(key, value []byte) error {
 func (b *bucket) delete(key []byte) error {
 	b.tx.guard.Path(b.name, key, true) // the commit may merge the page with its neighbors
 	old, deleted := b.get(key)
-	b.tx.undo.add(earlierRecord{table: table{bucket: b}, key: key, value: old})
+	b.tx.undo.add(earlierRecord{table: table{bucket: b}, key: key, forms: forms{value: old}})
 	b.addToSum(-deleted)
 	b.growth -= b.recordLen(key, old)
 	delete(b.counters, string(key))

@@ -111,7 +111,7 @@ func TestChangedBytesAreDamage(t *testing.T) {
 	t.Parallel()
 	format := func(n uint64) string { return "format" + number(n) }
 	for name, c := range map[string][2]string{
-		"value":             {`"/v07"`, `"/v06"`},
+		"value":             {"\x04/v07", "\x04/v06"},
 		"bucket's name":     {"volumes", "volumer"},
 		"meta bucket":       {"meta", "metc"},
 		"key of the format": {"format", "formau"},
@@ -365,12 +365,12 @@ func flipSteps(v victim) []func() (string, error) {
 	}
 	list := func(s *State) []byte {
 		files, total, err := s.List("ann", "/", Page{Offset: 20, Limit: 5})
-		return fmt.Append(marshal(files), total, err)
+		return fmt.Append(marshalJSON(files), total, err)
 	}
 	change := func() (string, error) {
 		results := applyAll(v.FSM, DeleteSnapshot{User: "ann", UUID: id(9)}, CreateVolume{User: "ann", Path: "/v20", Size: 2 * gib},
 			Clone{User: "ann", Path: "/v30", Name: "s", Destination: "/v30a", Lazy: true, UUID: id(99)}, Delete{User: "ann", Path: "/v30a"})
-		return string(marshal(results)), results[len(results)-1].Err
+		return string(marshalJSON(results)), results[len(results)-1].Err
 	}
 	scanAll := func(s *State) []byte { return fmt.Append(nil, contents(s)) }
 	return []func() (string, error){query(lookUpAll), query(scanAll), query(list), change}

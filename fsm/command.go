@@ -1,13 +1,6 @@
 package fsm
 
-import (
-	"bytes"
-	"encoding/json"
-	"errors"
-	"fmt"
-	"reflect"
-	"slices"
-)
+import "reflect"
 
 // Command is a state change. It carries every input other than the state itself: the proposer
 // chooses IDs, times and random values.
@@ -179,67 +172,3 @@ var types = func() map[reflect.Type]byte {
 	}
 	return types
 }()
-
-// Encode returns the log encoding of a command, which must be a struct and not a pointer:
-//
-//	u8 type | u8 version | body: JSON
-//
-// The body of a [Once] is followed by a newline, and by the encoding of its command.
-func Encode(c Command) []byte {
-	kind, ok := types[reflect.TypeOf(c)]
-	if !ok {
-		panic(fmt.Sprintf("fsm: %T is not in the table of commands", c))
-	}
-	body, err := json.Marshal(c)
-	if err != nil {
-		panic(fmt.Sprintf("fsm: encode %T: %v", c, err)) // cannot happen: commands contain only plain values
-	}
-	if once, wraps := c.(Once); wraps {
-		body = slices.Concat(body, []byte("\n"), Encode(once.Command))
-	}
-	return append([]byte{kind, commands[kind].version}, body...)
-}
-
-// decode is the inverse of Encode. It rejects unknown types, versions and fields, and trailing
-// data.
-func decode(data []byte) (Command, error) {
-	if !isOnce(data) {
-		return decodeSingle(data)
-	}
-
-	outer, inner, _ := bytes.Cut(data, []byte("\n"))
-	if isOnce(inner) {
-		return nil, errors.New("a command has two idempotency keys")
-	}
-	c, err := decodeSingle(outer)
-	if err != nil {
-		return nil, err
-	}
-
-	once := c.(Once)
-	once.Command, err = decodeSingle(inner)
-	return once, err
-}
-
-func isOnce(data []byte) bool { return len(data) > 0 && data[0] == types[reflect.TypeFor[Once]()] }
-
-// decodeSingle decodes one header and its body.
-func decodeSingle(data []byte) (Command, error) {
-	const header = 2
-	if len(data) < header {
-		return nil, fmt.Errorf("truncated command of %d bytes", len(data))
-	}
-	kind, version := int(data[0]), data[1]
-	if kind == 0 || kind >= len(commands) {
-		return nil, fmt.Errorf("unknown command type %d: install the version that the other servers run", kind)
-	}
-	row := commands[kind]
-	if version != row.version {
-		return nil, fmt.Errorf("%T has version %d, but this server supports version %d", row.command, version, row.version)
-	}
-	c := reflect.New(reflect.TypeOf(row.command))
-	if err := unmarshalStrictly(data[header:], c.Interface()); err != nil {
-		return nil, fmt.Errorf("decode %T: %w", row.command, err)
-	}
-	return c.Elem().Interface().(Command), nil
-}

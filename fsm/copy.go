@@ -89,6 +89,6 @@ func (c PlanCopy) apply(s *State) (any, error) {
 	plans := slices.DeleteFunc(s.copyPlans(), func(p copyPlan) bool { return p.Volume == v.ID })
 	plans = append(plans, copyPlan{Volume: v.ID, Reservation: r.UUID, Bytes: min(c.Bytes, v.Size)})
 	plans = plans[max(0, len(plans)-maxCopyPlans):]
-	must(s.bucket(bucketMeta).Put(keyCopyPlans, marshal(plans)))
+	putMeta(s, keyCopyPlans, plans)
 	return nil, nil
 }

@@ -107,7 +107,7 @@ func TestOnlyMembersThatHoldEverythingAreInSync(t *testing.T) {
 					held[m.Chunkserver] = acked // who proposes this has seen it catch up
 				}
 			}
-			result := f.Apply([]LogEntry{{Index: f.Applied() + 1, Data: Encode(Reconfigure{Pool: pool, Copysets: []chunk.Copyset{next}})}})[0]
+			result := f.Apply([]LogEntry{{Index: f.Applied() + 1, Data: Encode(Reconfigure{Pool: pool, Copysets: []chunk.Copyset{next}}, Format)}})[0]
 			if result.Err != nil {
 				continue
 			}

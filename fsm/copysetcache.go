@@ -11,7 +11,7 @@ import (
 // A copysetCache lets queries decode only the copysets that have changed. The leader's health checks
 // read all copysets every few seconds, and decoding them would be most of that work.
 //
-// An entry is used only if its JSON equals the stored record, so the cache needs no invalidation, and
+// An entry is used only if its bytes equal the stored record, so the cache needs no invalidation, and
 // views of different ages can share it. It has at most maxCopysets entries. Commands do not use it.
 type copysetCache struct {
 	mu   sync.Mutex
@@ -19,7 +19,7 @@ type copysetCache struct {
 }
 
 type decodedCopyset struct {
-	json   string
+	data   string
 	record copyset
 }
 
@@ -31,8 +31,8 @@ func (c *copysetCache) decode(id chunk.CopysetID, data []byte) copyset {
 		c.byID = make(map[chunk.CopysetID]*decodedCopyset)
 	}
 	known := c.byID[id]
-	if known == nil || known.json != string(data) {
-		known = &decodedCopyset{json: string(data), record: parse[copyset](data)}
+	if known == nil || known.data != string(data) {
+		known = &decodedCopyset{data: string(data), record: parse[copyset](data)}
 		c.byID[id] = known
 	}
 	return known.record.clone()

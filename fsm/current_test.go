@@ -104,7 +104,7 @@ func TestRecordedFencesAreBounded(t *testing.T) {
 	var log []LogEntry
 	for i := range uint64(maxReissues + 1) {
 		fence := chunk.Fence{Volume: chunk.VolumeID(i + 1), Token: chunk.Token{Attachment: 1}}
-		log = append(log, LogEntry{Index: f.Applied() + 1 + i, Data: Encode(RecordFence{Epoch: 2, Fence: fence})})
+		log = append(log, LogEntry{Index: f.Applied() + 1 + i, Data: Encode(RecordFence{Epoch: 2, Fence: fence}, Format)})
 	}
 	results := f.Apply(log)
 	if last, beyond := results[maxReissues-1].Err, results[maxReissues].Err; last != nil || kind(t, beyond) != Occupied {

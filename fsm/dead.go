@@ -31,7 +31,7 @@ func (s *State) issued() []chunk.VolumeRange {
 // recordIssued records the issued IDs. A revival must call it before it changes the counter.
 func (s *State) recordIssued() {
 	if issued := s.issued(); len(issued) > 0 && s.Format() >= issuedFormat {
-		must(s.bucket(bucketMeta).Put(keyIssued, marshal(issued)))
+		putMeta(s, keyIssued, issued)
 	}
 }
 
@@ -49,7 +49,7 @@ func (s *State) inferIssued() {
 		}
 	}
 	if last > 0 {
-		must(s.bucket(bucketMeta).Put(keyIssued, marshal([]chunk.VolumeRange{{First: 1, Last: last}})))
+		putMeta(s, keyIssued, []chunk.VolumeRange{{First: 1, Last: last}})
 	}
 }
 

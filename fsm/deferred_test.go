@@ -10,7 +10,7 @@ import (
 // rejects applies a command and checks the kind of its error.
 func rejects(t *testing.T, f *FSM, c Command, want Kind) {
 	t.Helper()
-	err := f.Apply([]LogEntry{{Index: f.Applied() + 1, Data: Encode(c)}})[0].Err
+	err := f.Apply([]LogEntry{{Index: f.Applied() + 1, Data: Encode(c, Format)}})[0].Err
 	if e, ok := errors.AsType[*Error](err); !ok || e.Kind != want {
 		t.Errorf("%#v: got %v, want kind %v", c, err, want)
 	}

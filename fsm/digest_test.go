@@ -7,12 +7,12 @@ func TestDigestIsTakenAtItsEntry(t *testing.T) {
 	t.Parallel()
 	one, other := open(t), open(t)
 	log := []LogEntry{
-		{Index: 1, Data: Encode(Upgrade{Format: 3})},
-		{Index: 2, Data: Encode(CreateDir{User: "ann", Path: "/a"})},
-		{Index: 3, Data: Encode(Tick{Clock: comparePeriod - 1})},
-		{Index: 4, Data: Encode(Tick{Clock: comparePeriod})},
-		{Index: 5, Data: Encode(CreateDir{User: "ann", Path: "/b"})},
-		{Index: 6, Data: Encode(Tick{Clock: comparePeriod + 1})},
+		{Index: 1, Data: Encode(Upgrade{Format: 3}, Format)},
+		{Index: 2, Data: Encode(CreateDir{User: "ann", Path: "/a"}, Format)},
+		{Index: 3, Data: Encode(Tick{Clock: comparePeriod - 1}, Format)},
+		{Index: 4, Data: Encode(Tick{Clock: comparePeriod}, Format)},
+		{Index: 5, Data: Encode(CreateDir{User: "ann", Path: "/b"}, Format)},
+		{Index: 6, Data: Encode(Tick{Clock: comparePeriod + 1}, Format)},
 	}
 	one.Apply(log[:3])
 	if d := one.Taken(); d != (Digest{}) {

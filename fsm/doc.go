@@ -66,7 +66,7 @@
 // a new file. All other code reads and writes records through index.go and table.go. That way, each access
 // verifies its checksums, and also works on the in-memory state of a [Trial].
 //
-//   - The log: fsm.go, command.go, trait.go, admit.go, format.go, errors.go, entryerror.go, atomic.go, history.go, trial.go, observe.go, interrupt.go
+//   - The log: fsm.go, command.go, commandcodec.go, trait.go, admit.go, format.go, errors.go, entryerror.go, atomic.go, history.go, trial.go, observe.go, interrupt.go
 //   - Storage: gunzip.go, database.go, pending.go, compact.go, file.go, backup.go, statesize.go, bucket.go, counters.go, checksum.go, seal.go, verify.go, check.go, checkindex.go, longlist.go, state.go
 //   - Records and indexes: table.go, undolog.go, index.go, rank.go, total.go, digest.go, wording.go, codec.go, copysetcache.go
 //   - Idempotency keys: once.go, receipt.go, receiptstore.go, receiptindex.go, birth.go, repeat.go

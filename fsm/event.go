@@ -221,7 +221,7 @@ func (c SetWebhook) apply(s *State) (any, error) {
 		w.Delivered = s.last(counterEvent)
 	}
 	w.URL = c.URL
-	must(s.bucket(bucketMeta).Put(keyWebhook, marshal(w)))
+	putMeta(s, keyWebhook, w)
 	return nil, nil
 }
 
@@ -233,7 +233,7 @@ type RecordDelivery struct {
 func (c RecordDelivery) apply(s *State) (any, error) {
 	w := s.Webhook()
 	w.Delivered = max(w.Delivered, c.Number)
-	must(s.bucket(bucketMeta).Put(keyWebhook, marshal(w)))
+	putMeta(s, keyWebhook, w)
 	return nil, nil
 }
 
@@ -257,7 +257,7 @@ type SetHeartbeat struct {
 }
 
 func (c SetHeartbeat) apply(s *State) (any, error) {
-	must(s.bucket(bucketMeta).Put(keyHeartbeat, marshal(Heartbeat{URL: c.URL})))
+	putMeta(s, keyHeartbeat, Heartbeat{URL: c.URL})
 	return nil, nil
 }
 
@@ -266,6 +266,6 @@ func (c SetHeartbeat) apply(s *State) (any, error) {
 func (s *State) suspendHeartbeat() {
 	if h := s.Heartbeat(); h.URL != "" {
 		h.Suspended = true
-		must(s.bucket(bucketMeta).Put(keyHeartbeat, marshal(h)))
+		putMeta(s, keyHeartbeat, h)
 	}
 }

@@ -83,7 +83,7 @@ func (s *State) eventsLike(e Event) iter.Seq[Event] {
 			return
 		}
 
-		subject := marshal(e.subject())
+		subject := marshalJSON(e.subject()) // a format without the index has only JSON
 		c := s.bucket(e.table()).cursor()
 		for key, data := c.First(); key != nil; key, data = c.Next() {
 			if bytes.Contains(data, subject) && !yield(parse[Event](data)) {

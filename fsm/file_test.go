@@ -32,7 +32,7 @@ func openAt(t *testing.T, path string) *FSM {
 	return f
 }
 
-func flipSaved(f *FSM) { must(damagetest.Flip(damagetest.InMemory(f.path), []byte(`"/saved"`), 16)) }
+func flipSaved(f *FSM) { must(damagetest.Flip(damagetest.InMemory(f.path), []byte("\x06/saved"), 16)) }
 
 func TestDiskCannotChangeOpenState(t *testing.T) {
 	t.Parallel()
@@ -109,7 +109,7 @@ func TestFailedDigestStopsTheState(t *testing.T) {
 	defer f.taking.Unlock()
 
 	viewed := f.View(func(*State) error { return nil })
-	applied := f.Apply([]LogEntry{{Index: f.Applied() + 1, Data: Encode(LimitRebuild{})}})[0].Err
+	applied := f.Apply([]LogEntry{{Index: f.Applied() + 1, Data: Encode(LimitRebuild{}, Format)}})[0].Err
 	if !errors.Is(viewed, chunk.ErrDamaged) || !errors.Is(applied, chunk.ErrDamaged) {
 		t.Errorf("View returns %v, and Apply %v", viewed, applied)
 	}

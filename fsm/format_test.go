@@ -118,11 +118,11 @@ func TestNothingNewerIsAdmitted(t *testing.T) {
 		t.Errorf("a command that came later: %v", err)
 	}
 	full := Delete{User: "ann", Time: 1, Path: "/a", Clock: 2}
-	if c, err := f.Admit(full); err != nil || c != (Delete{User: "ann", Time: 1, Path: "/a"}) {
+	if c, err := admitted(f, full); err != nil || c != (Delete{User: "ann", Time: 1, Path: "/a"}) {
 		t.Errorf("a field that came later: %+v, %v", c, err)
 	}
 	do(t, f, Upgrade{Format: 3}, Upgrade{Format: 2})
-	if c, err := f.Admit(full); err != nil || c != full {
+	if c, err := admitted(f, full); err != nil || c != full {
 		t.Errorf("after the upgrade: %+v, %v", c, err)
 	}
 	if _, err := f.Admit(Tick{Clock: 1}); err != nil {

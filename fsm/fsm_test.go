@@ -62,7 +62,7 @@ func open(t testing.TB) *FSM {
 func apply(t testing.TB, f *FSM, c Command) (any, error) {
 	t.Helper()
 	before := dump(f)
-	r := f.Apply([]LogEntry{{Index: f.Applied() + 1, Data: Encode(c)}})[0]
+	r := f.Apply([]LogEntry{{Index: f.Applied() + 1, Data: Encode(c, Format)}})[0]
 	if r.Err != nil {
 		if diff := cmp.Diff(before, dump(f)); diff != "" {
 			t.Fatalf("%#v was refused (%v) but changed (-before +after):\n%s", c, r.Err, diff)
@@ -81,6 +81,15 @@ func do(t testing.TB, f *FSM, commands ...Command) (value any) {
 		}
 	}
 	return value
+}
+
+// admitted returns the command that the leader would log for c.
+func admitted(f *FSM, c Command) (Command, error) {
+	entry, err := f.Admit(c)
+	if err != nil {
+		return nil, err
+	}
+	return decode(entry)
 }
 
 // dump is everything in the state but the applied index.
@@ -140,9 +149,9 @@ func TestEntriesAreAppliedOnce(t *testing.T) {
 		t.Fatal(err)
 	}
 	entries := []LogEntry{
-		{Index: 3, Data: Encode(CreateVolume{User: "ann", Path: "/a", Size: gib})},
-		{Index: 5, Data: Encode(CreateSnapshot{User: "ann", Path: "/a", Name: "s", UUID: id(1)})},
-		{Index: 6, Data: Encode(DeleteSnapshot{User: "ann", UUID: id(1)})},
+		{Index: 3, Data: Encode(CreateVolume{User: "ann", Path: "/a", Size: gib}, Format)},
+		{Index: 5, Data: Encode(CreateSnapshot{User: "ann", Path: "/a", Name: "s", UUID: id(1)}, Format)},
+		{Index: 6, Data: Encode(DeleteSnapshot{User: "ann", UUID: id(1)}, Format)},
 	}
 	if got := f.Apply(entries[:2]); got[0].Err != nil || got[1].Err != nil {
 		t.Fatal(got)
@@ -170,7 +179,8 @@ func TestEntriesAreAppliedOnce(t *testing.T) {
 func TestUnknownEntryStopsApply(t *testing.T) {
 	t.Parallel()
 	f := open(t)
-	good := Encode(CreateDir{User: "ann", Path: "/d"})
+	good := Encode(CreateDir{User: "ann", Path: "/d"}, oldestFormat)
+	packed := Encode(CreateDir{User: "ann", Path: "/d"}, binaryFormat)
 	newer := append([]byte{good[0], good[1] + 1}, good[2:]...)
 	for name, data := range map[string][]byte{
 		"empty":         {},
@@ -181,6 +191,12 @@ func TestUnknownEntryStopsApply(t *testing.T) {
 		"unknown field": append(good[:2:2], `{"User":"ann","Path":"/d","Color":"red"}`...),
 		"more behind":   append(bytes.Clone(good), '{', '}'),
 		"wrong type":    append(good[:2:2], `{"User":7}`...),
+
+		"only the mark":          {binaryMark},
+		"truncated binary":       packed[:len(packed)-1],
+		"unknown field's number": append(packed[:3:3], 100, 1, 0),
+		"more behind binary":     append(bytes.Clone(packed), 0),
+		"two binary keys":        Encode(Once{Command: Once{Command: CreateDir{}}}, binaryFormat),
 	} {
 		before := dump(f)
 		for _, r := range f.Apply([]LogEntry{{Index: f.Applied() + 1, Data: good}, {Index: f.Applied() + 2, Data: data}}) {
@@ -204,7 +220,7 @@ func TestFileCannotGrow(t *testing.T) {
 	f.db.MaxSize = 1
 	var batch []LogEntry
 	for i := range uint64(1000) {
-		batch = append(batch, LogEntry{Index: 2 + i, Data: Encode(CreateDir{User: "ann", Path: fmt.Sprint("/", i)})})
+		batch = append(batch, LogEntry{Index: 2 + i, Data: Encode(CreateDir{User: "ann", Path: fmt.Sprint("/", i)}, Format)})
 	}
 	if last := f.Apply(batch)[999]; !errors.Is(last.Err, bbolterrors.ErrMaxSizeReached) || !strings.Contains(last.Err.Error(), f.path) {
 		t.Errorf("result with a full database = %+v, want ErrMaxSizeReached with the path", last)
@@ -218,7 +234,7 @@ func TestFileCannotGrow(t *testing.T) {
 func TestEveryCommandIsInTheTable(t *testing.T) {
 	t.Parallel()
 	for i, row := range commands[1:] {
-		c, err := decode(Encode(row.command))
+		c, err := decode(Encode(row.command, Format))
 		if diff := cmp.Diff(row.command, c, cmpopts.EquateComparable(netip.Addr{}, netip.Prefix{})); err != nil || diff != "" {
 			t.Errorf("type %d: %v, came back as (-want +got):\n%s", i+1, err, diff)
 		}

@@ -30,6 +30,6 @@ func (s *State) Growth() []Growth {
 }
 
 func (c RecordGrowth) apply(s *State) (any, error) {
-	must(s.bucket(bucketMeta).Put(keyGrowth, marshal(c.Classes)))
+	putMeta(s, keyGrowth, c.Classes)
 	return nil, nil
 }

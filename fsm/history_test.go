@@ -5,10 +5,10 @@ import "testing"
 func TestStateKnowsItsHistory(t *testing.T) {
 	t.Parallel()
 	f := open(t)
-	command := Encode(CreateDir{User: "ann", Path: "/d"})
+	command := Encode(CreateDir{User: "ann", Path: "/d"}, Format)
 	f.Apply([]LogEntry{
 		{Index: 2, Term: 3, Data: command},
-		{Index: 4, Term: 5, Data: Encode(Upgrade{Format: 3})},
+		{Index: 4, Term: 5, Data: Encode(Upgrade{Format: 3}, Format)},
 		{Index: 6, Term: 5, Data: command},
 		{Index: 8, Term: 7, Data: command},
 		{Index: 10, Term: 11, Data: command},

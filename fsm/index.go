@@ -13,7 +13,7 @@ import (
 	"github.com/localsnap/localsnap/chunkserver/chunk"
 )
 
-// Records are stored as JSON under immutable keys, in one bucket per type. Indexes are derived from
+// Records are stored under immutable keys, in one bucket per type. Indexes are derived from
 // the records: each record lists its index entries, and put and remove keep the index consistent.
 // Every entry belongs to a group, and groups are counted. "The volumes in this directory" or "the
 // clones of this snapshot" is thus a scan or a count, with no reference count that could drift.
@@ -165,7 +165,7 @@ func indexed[R record](s *State, key []byte) R {
 // load returns the record under a key.
 func load[R record](s *State, key []byte) (r R, ok bool) { return lookUp[R](s.bucket(r.table()), key) }
 
-// lookUp decodes the JSON value under a key.
+// lookUp decodes the value under a key.
 func lookUp[T any](t table, key []byte) (value T, ok bool) {
 	if t.memory != nil {
 		if e := t.memory.get(key); e != nil {
@@ -220,11 +220,11 @@ func put[R record](s *State, r R) {
 	s.replaceEntries(before, r.entries())
 	if t.memory != nil && isStorable(key) {
 		if decoded := cacheable(r); decoded != nil {
-			t.memory.put(key, nil, decoded)
+			t.memory.put(key, forms{decoded: decoded, format: s.Format()})
 			return
 		}
 	}
-	must(t.Put(key, marshal(r)))
+	must(t.Put(key, marshal(&r, s.Format())))
 }
 
 // remove deletes the record that has the key of r.

@@ -188,7 +188,7 @@ func (r Restart) apply(s *State) (any, error) {
 	if step := s.Restart().Step; r.Step != step+1 {
 		return nil, refuse(Stale, "the rolling restart is at step %d: step %d does not follow", step, r.Step)
 	}
-	must(s.bucket(bucketMeta).Put(keyRestart, marshal(r)))
+	putMeta(s, keyRestart, r)
 	return nil, nil
 }
 

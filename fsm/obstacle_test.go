@@ -146,7 +146,7 @@ func TestPatientRequestRecordsOnlyALastingRefusal(t *testing.T) {
 
 	creation := once("ann", "l", CreateDir{User: "ann", Path: "/a"})
 	creation.Patient = true
-	result := f.Apply([]LogEntry{{Index: f.Applied() + 1, Data: Encode(creation)}})[0]
+	result := f.Apply([]LogEntry{{Index: f.Applied() + 1, Data: Encode(creation, Format)}})[0]
 	if result.Err == nil || MustWait(result.Err) || receiptOf(t, f, creation) == nil {
 		t.Errorf("a refusal without an obstacle is not final: %v", result.Err)
 	}

@@ -34,7 +34,7 @@ func churnClones(f *FSM, r *rand.Rand, steps int) {
 			LabelVolume{User: Root, Path: path, Label: []string{"a", "a\x00", ""}[r.IntN(3)]}, ChangeOwner{Path: path, Owner: "bob"},
 			Recover{User: user, Snapshot: id(1), UUID: uuid.New(), Undo: new(uint64)},
 		}
-		f.Apply([]LogEntry{{Index: f.Applied() + 1, Data: Encode(choices[r.IntN(len(choices))])}})
+		f.Apply([]LogEntry{{Index: f.Applied() + 1, Data: Encode(choices[r.IntN(len(choices))], Format)}})
 	}
 }
 

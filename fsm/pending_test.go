@@ -32,7 +32,7 @@ func commits(f *FSM) (n int) {
 
 // directoryEntry returns an entry that creates the directory /index.
 func directoryEntry(index uint64) LogEntry {
-	return LogEntry{Index: index, Data: Encode(CreateDir{User: "ann", Path: fmt.Sprint("/", index)})}
+	return LogEntry{Index: index, Data: Encode(CreateDir{User: "ann", Path: fmt.Sprint("/", index)}, Format)}
 }
 
 // hasEntry reports whether s has the effect of a directoryEntry.
@@ -263,7 +263,7 @@ func TestReadersBesideApply(t *testing.T) {
 	t.Parallel()
 	seed := testSeed(t)
 	rng := rand.New(rand.NewPCG(seed, 0))
-	log := []LogEntry{{Index: 1, Data: Encode(Upgrade{Format: Format})}}
+	log := []LogEntry{{Index: 1, Data: Encode(Upgrade{Format: Format}, Format)}}
 	for index := range uint64(2000) {
 		log = append(log, directoryEntry(2+index))
 	}

@@ -39,7 +39,7 @@ func (c SetPersistentVolume) apply(s *State) (any, error) {
 	if err := cmp.Or(checkUser(c.User), checkPath(c.Path)); err != nil {
 		return nil, err
 	}
-	if size := len(marshal(c.Record)); size > maxPersistentVolume {
+	if size := len(marshalJSON(c.Record)); size > maxPersistentVolume {
 		return nil, refuse(InvalidArgument, "the PersistentVolume of %s has %d bytes; the limit is %d", c.Path, size, maxPersistentVolume)
 	}
 	v, err := s.liveVolume(c.User, c.Path)

@@ -147,7 +147,7 @@ func (s *State) Rejected(c RejectChunkserver) bool { return slices.Contains(s.re
 func (c RejectChunkserver) apply(s *State) (any, error) {
 	if !s.Rejected(c) {
 		all := append(slices.Clone(s.rejections()), c)
-		must(s.bucket(bucketMeta).Put(keyRejected, marshal(all[max(0, len(all)-maxRejected):])))
+		putMeta(s, keyRejected, all[max(0, len(all)-maxRejected):])
 	}
 	return nil, nil
 }

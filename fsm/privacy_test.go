@@ -31,7 +31,7 @@ func (p *player) checkPrivacy(c Command, refusal error) {
 			delete(owners, v.trash) // the user knows where the volume was
 		}
 	}
-	command := string(Encode(c))
+	command := string(Encode(c, oldestFormat))
 	for _, name := range identifiers.FindAllString(refusal.Error(), -1) {
 		supplied := strings.Contains(command, `"`+name+`"`) || strings.Contains(command, `"`+name+`/`)
 		if owner, ok := owners[name]; ok && owner != field.String() && !supplied {
@@ -67,7 +67,7 @@ func TestRefusalsRevealNothing(t *testing.T) {
 			t.Fatalf("%#v: %v, want NotOwner", c, err)
 		}
 		for _, name := range identifiers.FindAllString(err.Error(), -1) {
-			if !strings.Contains(string(Encode(c)), name) {
+			if !strings.Contains(string(Encode(c, oldestFormat)), name) {
 				t.Errorf("%#v: the refusal %q reveals %s", c, err, name)
 			}
 		}

@@ -38,7 +38,7 @@ func newLargeGroup(t *testing.T, sets int) *largeGroup {
 func (g *largeGroup) do(c Command) uint64 {
 	g.t.Helper()
 	before, _ := g.f.Accesses()
-	if err := g.f.Apply([]LogEntry{{Index: g.f.Applied() + 1, Data: Encode(c)}})[0].Err; err != nil {
+	if err := g.f.Apply([]LogEntry{{Index: g.f.Applied() + 1, Data: Encode(c, Format)}})[0].Err; err != nil {
 		g.t.Fatalf("%T: %v", c, err)
 	}
 	after, _ := g.f.Accesses()

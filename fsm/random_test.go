@@ -82,7 +82,7 @@ func newPlayer(t failer, intn func(int) int, f *FSM) *player {
 }
 
 func (p *player) apply(c Command) Result {
-	e := LogEntry{Index: p.f.Applied() + 1 + uint64(p.intn(2)), Data: Encode(c)}
+	e := LogEntry{Index: p.f.Applied() + 1 + uint64(p.intn(2)), Data: Encode(c, Format)}
 	p.log = append(p.log, e)
 	before := p.accounts()
 	r := p.f.Apply([]LogEntry{e})[0]

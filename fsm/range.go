@@ -51,7 +51,7 @@ func (s *State) Unused() []Unused {
 }
 
 func (s *State) setUnused(unused []Unused) {
-	must(s.bucket(bucketMeta).Put(keyUnused, marshal(unused)))
+	putMeta(s, keyUnused, unused)
 	s.next(counterPlacement)
 }
 

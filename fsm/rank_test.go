@@ -141,7 +141,9 @@ func testPagesJoin(t *testing.T, format uint64) {
 	f := open(t)
 	const n = 1200
 	var batch []LogEntry
-	add := func(c Command) { batch = append(batch, LogEntry{Index: 1 + uint64(len(batch)), Data: Encode(c)}) }
+	add := func(c Command) {
+		batch = append(batch, LogEntry{Index: 1 + uint64(len(batch)), Data: Encode(c, Format)})
+	}
 	for i := range n {
 		add(CreateVolume{User: "ann", Path: fmt.Sprintf("/v%d", i), Size: gib})
 	}

@@ -2,6 +2,7 @@ package fsm
 
 import (
 	"bytes"
+	"encoding/binary"
 	"slices"
 	"strings"
 
@@ -124,11 +125,11 @@ func (s *State) Receipt(key RequestKey) (*Receipt, error) {
 
 // A receiptRecord is the stored form of a Receipt.
 type receiptRecord struct {
-	Number uint64 `json:",omitempty"` // see birth.go; receiptNumber expects it first
+	Number uint64 `json:",omitempty"` // see birth.go; receiptNumber expects it first in JSON
 	Digest uint64 // see RequestKey
 	Receipt
 
-	// The JSON of snapshots and reservations omits the fields that queries take from the volume. A receipt
+	// The records of snapshots and reservations omit the fields that queries take from the volume. A receipt
 	// must store them, because it can outlive the volume.
 	Paths     []string `json:",omitempty"`
 	Name      string   `json:",omitempty"`
@@ -140,7 +141,7 @@ type receiptRecord struct {
 // the warning follows the record, so that the digest and the weight can leave it out.
 func (s *State) encodeReceipt(r Receipt, digest uint64) []byte {
 	if s.Format() < wordingFormat {
-		return r.encode(0, digest)
+		return r.encode(0, digest, s.Format())
 	}
 
 	message := r.Warning
@@ -149,13 +150,34 @@ func (s *State) encodeReceipt(r Receipt, digest uint64) []byte {
 		message = r.Refusal.Detail
 		r.Refusal = &Error{Kind: r.Refusal.Kind}
 	}
-	return append(r.encode(s.nextReceiptNumber(), digest), "\n"+shorten(message, maxReceiptMessage)...)
+	return joinReceipt(r.encode(s.nextReceiptNumber(), digest, s.Format()), shorten(message, maxReceiptMessage))
 }
 
-// splitReceipt splits a stored receipt into its record and its message. The JSON of a record has no newline.
+// joinReceipt returns the stored form of a receipt. Only a binary record can contain a newline, so it needs a length:
+//
+//	record as JSON | newline | message
+//	binaryMark | u32 length of the record | binary record | message
+func joinReceipt(record []byte, message string) []byte {
+	if !isBinary(record) {
+		return append(record, "\n"+message...)
+	}
+
+	data := append(make([]byte, 0, receiptHeaderLen+len(record)+len(message)), binaryMark)
+	data = binary.BigEndian.AppendUint32(data, uint32(len(record)))
+	return append(append(data, record...), message...)
+}
+
+const receiptHeaderLen = 5
+
+// splitReceipt is the inverse of joinReceipt. It also accepts the bare record of format 12.
 func splitReceipt(data []byte) (record, message []byte) {
-	record, message, _ = bytes.Cut(data, []byte("\n"))
-	return record, message
+	if !isBinary(data) {
+		record, message, _ = bytes.Cut(data, []byte("\n"))
+		return record, message
+	}
+
+	end := receiptHeaderLen + binary.BigEndian.Uint32(data[1:])
+	return data[receiptHeaderLen:end], data[end:]
 }
 
 func (r *Receipt) setMessage(message string) {
@@ -178,7 +200,7 @@ func shorten(message string, limit int) string {
 	return strings.ToValidUTF8(message[:kept]+gap+message[len(message)-kept:], "")
 }
 
-func (r Receipt) encode(number, digest uint64) []byte {
+func (r Receipt) encode(number, digest, format uint64) []byte {
 	stored := receiptRecord{Number: number, Digest: digest, Receipt: r}
 	for _, n := range r.Snapshots {
 		stored.Paths = append(stored.Paths, n.Path)
@@ -187,5 +209,5 @@ func (r Receipt) encode(number, digest uint64) []byte {
 		stored.Paths = []string{reserved.Path}
 		stored.Name, stored.Mark, stored.Encrypted = reserved.Name, reserved.Mark, reserved.Encrypted
 	}
-	return marshal(&stored)
+	return marshal(&stored, format)
 }

@@ -16,7 +16,7 @@ import (
 // Receipts have a bucket of their own, and use none of the shared indexes. Nearly every request adds one, so they
 // must be cheap, and must not slow down the lookups of other records.
 //
-//	'r' | owner | u64 clock | receipt ID -> receiptRecord as JSON; from format 13 on also a newline and the message
+//	'r' | owner | u64 clock | receipt ID -> receiptRecord; from format 13 on also the message (see joinReceipt)
 //	'w' | owner                          -> u64 weight of the owner's receipts, if not 0
 //
 // From format 14 on, the receipts of automatic keys have the prefixes 'a' and 'v' instead. birth.go has two

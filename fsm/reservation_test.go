@@ -15,7 +15,7 @@ func TestReservationsHaveALimit(t *testing.T) {
 	}
 	var log []LogEntry
 	for n := range maxReservations {
-		log = append(log, LogEntry{Index: f.Applied() + 1 + uint64(n), Data: Encode(reader(n))})
+		log = append(log, LogEntry{Index: f.Applied() + 1 + uint64(n), Data: Encode(reader(n), Format)})
 	}
 	for n, r := range f.Apply(log) {
 		if r.Err != nil {

@@ -54,7 +54,7 @@ func (c InitCluster) apply(s *State) (any, error) {
 	if held := s.Settings(); held.Cluster != uuid.Nil {
 		return held, nil
 	}
-	must(s.bucket(bucketMeta).Put(keySettings, marshal(c.Settings)))
+	putMeta(s, keySettings, c.Settings)
 	s.makeDirectories(c.Time)
 	return c.Settings, nil
 }
@@ -83,7 +83,7 @@ func (c SetCluster) apply(s *State) (any, error) {
 		return nil, refuse(InvalidArgument, "the recycle time must be from an hour to 90 days")
 	}
 	settings.Name, settings.RecycleTime = cmp.Or(c.Name, settings.Name), cmp.Or(c.RecycleTime, settings.RecycleTime)
-	must(s.bucket(bucketMeta).Put(keySettings, marshal(settings)))
+	putMeta(s, keySettings, settings)
 	return nil, nil
 }
 

@@ -86,3 +86,8 @@ func (s *State) meta(key string) uint64 {
 func (s *State) setMeta(key string, n uint64) {
 	must(s.bucket(bucketMeta).Put([]byte(key), []byte(number(n))))
 }
+
+// putMeta stores a value other than a number in the bucket meta. [lookUp] reads it.
+func putMeta[T any](s *State, key []byte, value T) {
+	must(s.bucket(bucketMeta).Put(key, marshal(&value, s.Format())))
+}

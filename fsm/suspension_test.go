@@ -45,7 +45,7 @@ func expectGuests(t *testing.T, f *FSM, want map[string]bool) {
 	for user, may := range want {
 		n := f.Applied() + 1
 		c := Clone{User: user, Path: "/gold", Newest: true, Destination: fmt.Sprint("/clone", n), Lazy: true, UUID: id(1000 + n)}
-		if err := f.Apply([]LogEntry{{Index: n, Data: Encode(c)}})[0].Err; (err == nil) != may {
+		if err := f.Apply([]LogEntry{{Index: n, Data: Encode(c, Format)}})[0].Err; (err == nil) != may {
 			t.Errorf("the clone of %s returns %v; want success: %t", user, err, may)
 		}
 	}

@@ -43,7 +43,7 @@ func (t table) Put(key, value []byte) error {
 	if t.memory == nil {
 		return t.bucket.put(key, value)
 	}
-	t.memory.put(key, value, nil)
+	t.memory.put(key, forms{value: value})
 	return nil
 }
 
@@ -134,15 +134,21 @@ type memory struct {
 
 // remember records an entry that is about to change.
 func (m *memory) remember(e *entry) {
-	m.undo.add(earlierRecord{table: table{memory: m}, key: e.key, value: e.value, decoded: e.decoded})
+	m.undo.add(earlierRecord{table: table{memory: m}, key: e.key, forms: e.forms})
 }
 
-// An entry has a value in encoded or decoded form, or in both. Simulations read the same records
-// repeatedly and almost never need their JSON, so each form is computed when it is first needed.
 type entry struct {
-	head       uint64 // see headOf
-	key, value []byte
-	decoded    any
+	head uint64 // see headOf
+	key  []byte
+	forms
+}
+
+// forms holds a value in encoded or decoded form, or in both. Simulations read the same records
+// repeatedly and almost never need their bytes, so each form is computed when it is first needed.
+type forms struct {
+	value   []byte
+	decoded any
+	format  uint64 // of the state that has stored the decoded form
 }
 
 // headOf returns the first 8 bytes of a key, which decide most comparisons.
@@ -159,7 +165,7 @@ func headOf(key []byte) uint64 {
 
 func (e *entry) encoded() []byte {
 	if e.value == nil && e.decoded != nil {
-		e.value = marshal(e.decoded)
+		e.value = marshal(e.decoded, e.format)
 	}
 	return e.value
 }
@@ -204,12 +210,11 @@ func (m *memory) get(key []byte) *entry {
 	return nil
 }
 
-// put stores a value in one of its forms. The other must be nil.
-func (m *memory) put(key, value []byte, decoded any) {
+func (m *memory) put(key []byte, value forms) {
 	i, found := m.find(key)
 	if !found {
 		m.entries = slices.Insert(m.entries, i, &entry{head: headOf(key), key: key})
 	}
 	m.remember(m.entries[i])
-	m.entries[i].value, m.entries[i].decoded = value, decoded
+	m.entries[i].forms = value
 }

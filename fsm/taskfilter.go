@@ -61,7 +61,7 @@ func (s *State) stageAllTasks() {
 	entries := map[string]indexEntry{}
 	for _, t := range all[Task](s) {
 		t = s.staged(t)
-		must(s.bucket(t.table()).Put(t.key(), marshal(t))) // put would remove entries that do not exist yet
+		must(s.bucket(t.table()).Put(t.key(), marshal(&t, s.Format()))) // put would remove entries that do not exist yet
 		t.entriesIn(byStage, entries)
 	}
 	s.addEntries(entries)

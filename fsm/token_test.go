@@ -55,8 +55,8 @@ func TestTokens(t *testing.T) {
 	var more, revoked []LogEntry
 	for i := range maxTokens {
 		hash := TokenHash{2, byte(i >> 8), byte(i)}
-		more = append(more, LogEntry{Index: f.Applied() + 1 + uint64(i), Data: Encode(CreateToken{Token{Hash: hash, User: "bob"}})})
-		revoked = append(revoked, LogEntry{Index: f.Applied() + 2 + maxTokens + uint64(i), Data: Encode(RevokeToken{Hash: hash})})
+		more = append(more, LogEntry{Index: f.Applied() + 1 + uint64(i), Data: Encode(CreateToken{Token{Hash: hash, User: "bob"}}, Format)})
+		revoked = append(revoked, LogEntry{Index: f.Applied() + 2 + maxTokens + uint64(i), Data: Encode(RevokeToken{Hash: hash}, Format)})
 	}
 	f.Apply(more)
 	refused(t, f, CreateToken{Token{Hash: TokenHash{3}, User: "bob"}}, BadStatus)

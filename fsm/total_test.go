@@ -31,7 +31,7 @@ func withRecycleTime(t testing.TB, format, quota uint64) *FSM {
 func applyAll(f *FSM, commands ...Command) []Result {
 	var batch []LogEntry
 	for i, c := range commands {
-		batch = append(batch, LogEntry{Index: f.Applied() + 1 + uint64(i), Data: Encode(c)})
+		batch = append(batch, LogEntry{Index: f.Applied() + 1 + uint64(i), Data: Encode(c, Format)})
 	}
 	return f.Apply(batch)
 }

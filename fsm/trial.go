@@ -64,7 +64,7 @@ func (t *Trial) Undo() {
 	t.view.receipts = t.view.indexReceipts()
 }
 
-// cacheable returns a pointer to a value as decoding its JSON would produce it, or nil if the value
+// cacheable returns a pointer to a value as decoding its record would produce it, or nil if the value
 // refers to data that commands modify in place.
 func cacheable[T any](value T) any {
 	switch r := any(&value).(type) {

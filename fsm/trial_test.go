@@ -18,15 +18,16 @@ func TestTrial(t *testing.T) {
 	all := cmp.Exporter(func(reflect.Type) bool { return true })
 	for i := range uint64(4) {
 		f, log := open(t), randomLog(t, rand.New(rand.NewPCG(seed, i)), 400)
-		for _, e := range slices.Insert(log, len(log)/2, LogEntry{Data: Encode(Upgrade{Format: Format})}) {
+		for _, e := range slices.Insert(log, len(log)/2, LogEntry{Data: Encode(Upgrade{Format: Format}, Format)}) {
 			c, err := decode(e.Data)
 			if err != nil {
 				t.Fatal(err)
 			}
-			if c, err = f.Admit(c); err != nil {
+			entry, err := f.Admit(c)
+			if err != nil {
 				continue
 			}
-			want := f.Apply([]LogEntry{{Index: f.Applied() + 1, Data: Encode(c)}})[0]
+			want := f.Apply([]LogEntry{{Index: f.Applied() + 1, Data: entry}})[0]
 			got, err := trial.Apply(c)
 			if diff := cmp.Diff(want, Result{got, err}, all, cmpopts.EquateEmpty()); diff != "" {
 				t.Fatalf("%#v is answered differently: %s", c, diff)

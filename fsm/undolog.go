@@ -11,9 +11,9 @@ type undoLog struct {
 
 // An earlierRecord is a record before a change. It has no value in either form if the key was new.
 type earlierRecord struct {
-	table      table
-	key, value []byte
-	decoded    any // see entry
+	table table
+	key   []byte
+	forms
 }
 
 const (
@@ -66,7 +66,7 @@ func (s *State) undoTo(mark int) {
 		case !existed:
 			must(r.table.Delete(r.key))
 		case r.table.memory != nil:
-			r.table.memory.put(r.key, r.value, r.decoded)
+			r.table.memory.put(r.key, r.forms)
 		default:
 			must(r.table.Put(r.key, r.value))
 		}

@@ -72,7 +72,7 @@ type DiscardLastCopies struct {
 var keyWaivers = []byte("waivers")
 
 func (c DiscardLastCopies) apply(s *State) (any, error) {
-	must(s.bucket(bucketMeta).Put(keyWaivers, marshal(c.Waivers)))
+	putMeta(s, keyWaivers, c.Waivers)
 	return nil, nil
 }
 

@@ -34,7 +34,7 @@ func (c RecordUse) apply(s *State) (any, error) {
 		}
 		samples := slices.DeleteFunc(slices.Clone(s.UseHistory(p.Name)), func(u UseSample) bool { return u.Day >= c.Day })
 		samples = append(samples, UseSample{c.Day, bytes})
-		must(s.bucket(bucketMeta).Put(keyUse(p.Name), marshal(samples[max(0, len(samples)-maxUseSamples):])))
+		putMeta(s, keyUse(p.Name), samples[max(0, len(samples)-maxUseSamples):])
 	}
 	return nil, nil
 }

@@ -243,7 +243,7 @@ func TestStepsOfUserDeletionAreBounded(t *testing.T) {
 	var most uint64
 	step := func(c Command) {
 		before := f.commandAccesses.Load()
-		if r := f.Apply([]LogEntry{{Index: f.Applied() + 1, Data: Encode(c)}})[0]; r.Err != nil {
+		if r := f.Apply([]LogEntry{{Index: f.Applied() + 1, Data: Encode(c, Format)}})[0]; r.Err != nil {
 			t.Fatalf("%#v: %v", c, r.Err)
 		}
 		most = max(most, f.commandAccesses.Load()-before)

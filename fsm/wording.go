@@ -40,17 +40,25 @@ func withoutWording(bucket string, key, value []byte) []byte {
 			return record
 		}
 	case Event{}.table():
-		if bytes.Contains(value, []byte(`"Topic":`)) {
-			e := parse[Event](value)
-			e.What, e.Why, e.Do = "", "", ""
-			return marshal(e)
+		if mayHaveField(value, `"Topic":`) {
+			if e := parse[Event](value); e.Topic != "" {
+				e.What, e.Why, e.Do = "", "", ""
+				return marshalLike(&e, value)
+			}
 		}
 	case Volume{}.table():
-		if bytes.Contains(value, []byte(`"Lapsed":`)) {
-			v := parse[Volume](value)
-			v.Move.Job.Failure = ""
-			return marshal(v)
+		if mayHaveField(value, `"Lapsed":`) {
+			if v := parse[Volume](value); v.Move != nil && v.Move.Job.Lapsed {
+				v.Move.Job.Failure = ""
+				return marshalLike(&v, value)
+			}
 		}
 	}
 	return value
+}
+
+// mayHaveField reports whether a stored value may have an optional field, given by its JSON key. It saves decoding
+// most JSON records.
+func mayHaveField(value []byte, key string) bool {
+	return isBinary(value) || bytes.Contains(value, []byte(key))
 }

@@ -51,21 +51,24 @@ func TestWordingDoesNotMakeServersDiffer(t *testing.T) {
 		"had no leader":          {[]Command{Tick{Clock: 2, Time: 1}, Tick{Clock: 3, Time: longOutage * 2, First: true}}, []Command{Tick{Clock: 4, Time: longOutage * 4, First: true}}},
 		"has stopped responding": {lapses, nil},
 	} {
-		t.Run(text, func(t *testing.T) {
-			one := open(t)
-			do(t, one, InitCluster{Settings: DefaultSettings(id(1))}, Upgrade{Format: wordingFormat})
-			applyAll(one, c.before...)
-			other := copyOfState(t, one)
-			reword(t, other, text, strings.Repeat("x", longer))
+		// A text in a binary record follows its length, so reword must keep that.
+		for format, length := range map[uint64]int{wordingFormat: longer, binaryFormat: len(text)} {
+			t.Run(fmt.Sprint(text, " in format ", format), func(t *testing.T) {
+				one := open(t)
+				do(t, one, InitCluster{Settings: DefaultSettings(id(1))}, Upgrade{Format: format})
+				applyAll(one, c.before...)
+				other := copyOfState(t, one)
+				reword(t, other, text, strings.Repeat("x", length))
 
-			for _, commands := range [][]Command{nil, c.after} {
-				applyAll(one, commands...)
-				applyAll(other, commands...)
-				if digestOf(one) != digestOf(other) {
-					t.Fatalf("the servers differ after %v", commands)
+				for _, commands := range [][]Command{nil, c.after, {Upgrade{Format: Format}}} {
+					applyAll(one, commands...)
+					applyAll(other, commands...)
+					if digestOf(one) != digestOf(other) {
+						t.Fatalf("the servers differ after %v", commands)
+					}
 				}
-			}
-		})
+			})
+		}
 	}
 }
 
@@ -79,10 +82,14 @@ func digestOf(f *FSM) Digest {
 func TestDigestCoversTheKindOfARefusal(t *testing.T) {
 	t.Parallel()
 	one := open(t)
-	applyAll(one, Upgrade{Format: Format}, once("ann", "k", Extend{User: "ann", Path: "/a", Size: gib}))
+	refused := once("ann", "k", Extend{User: "ann", Path: "/a", Size: gib})
+	applyAll(one, Upgrade{Format: Format}, refused)
 	other := copyOfState(t, one)
 
-	reword(t, other, fmt.Sprintf(`"Kind":%d`, NotExist), fmt.Sprintf(`"Kind":%d`, NotOwner))
+	receipt := func(kind Kind) string {
+		return string(Receipt{Refusal: &Error{Kind: kind}}.encode(1, refused.Digest, Format))
+	}
+	reword(t, other, receipt(NotExist), receipt(NotOwner))
 	if digestOf(one) == digestOf(other) {
 		t.Error("the digests are equal")
 	}

@@ -99,7 +99,7 @@ func (r *rig) start() {
 func (r *rig) Do(_ context.Context, c fsm.Command) (any, error) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	result := r.state.Apply([]fsm.LogEntry{{Index: r.state.Applied() + 1, Data: fsm.Encode(c)}})[0]
+	result := r.state.Apply([]fsm.LogEntry{{Index: r.state.Applied() + 1, Data: fsm.Encode(c, fsm.Format)}})[0]
 	if result.Err != nil {
 		r.t.Error(result.Err)
 	}

@@ -19,7 +19,7 @@ func TestClockIsAdvancedHoweverLongChunkserversMayStayAway(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer metadata.Close()
-	metadata.Apply([]fsm.LogEntry{{Index: 1, Data: fsm.Encode(fsm.Upgrade{Format: fsm.Format})}})
+	metadata.Apply([]fsm.LogEntry{{Index: 1, Data: fsm.Encode(fsm.Upgrade{Format: fsm.Format}, fsm.Format)}})
 	f, now := New(Config{Copies: copies, Patience: 2 * time.Second, ReplaceAfter: 365 * 24 * time.Hour}), time.Now()
 	err = metadata.View(func(state *fsm.State) error { f.Learn(now, state); return nil })
 	if err != nil {
@@ -46,7 +46,7 @@ func TestIdleTicks(t *testing.T) {
 	f, now := New(Config{Copies: copies, Patience: 2 * time.Second, ReplaceAfter: time.Hour}), time.Now()
 	apply := func(c fsm.Command) {
 		t.Helper()
-		result := metadata.Apply([]fsm.LogEntry{{Index: metadata.Applied() + 1, Data: fsm.Encode(c)}})[0]
+		result := metadata.Apply([]fsm.LogEntry{{Index: metadata.Applied() + 1, Data: fsm.Encode(c, fsm.Format)}})[0]
 		if err := errors.Join(result.Err, metadata.View(func(state *fsm.State) error { f.Learn(now, state); return nil })); err != nil {
 			t.Fatal(err)
 		}

@@ -414,7 +414,7 @@ func TestRandomFailures(t *testing.T) {
 	}
 	defer state.Close()
 	do := func(command fsm.Command) error {
-		return state.Apply([]fsm.LogEntry{{Index: state.Applied() + 1, Data: fsm.Encode(command)}})[0].Err
+		return state.Apply([]fsm.LogEntry{{Index: state.Applied() + 1, Data: fsm.Encode(command, fsm.Format)}})[0].Err
 	}
 	for i := range byte(walkers) {
 		do(fsm.RegisterChunkserver{Store: uuid.NewSHA1(uuid.Nil, []byte{i}), Address: "n"})

@@ -393,7 +393,7 @@ func newPark(t *testing.T, rng *rand.Rand, state *fsm.FSM, round int) *park {
 
 func (p *park) do(command fsm.Command) {
 	p.t.Helper()
-	if err := p.state.Apply([]fsm.LogEntry{{Index: p.state.Applied() + 1, Data: fsm.Encode(command)}})[0].Err; err != nil {
+	if err := p.state.Apply([]fsm.LogEntry{{Index: p.state.Applied() + 1, Data: fsm.Encode(command, fsm.Format)}})[0].Err; err != nil {
 		p.t.Fatalf("refused: %v\nof %+v\nfrom %+v\nto %+v", err, p.chunkservers, p.sets, command)
 	}
 }

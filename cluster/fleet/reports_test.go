@@ -47,7 +47,7 @@ func TestSuspects(t *testing.T) {
 			defer state.Close()
 			do := func(command fsm.Command) {
 				t.Helper()
-				if err := state.Apply([]fsm.LogEntry{{Index: state.Applied() + 1, Data: fsm.Encode(command)}})[0].Err; err != nil {
+				if err := state.Apply([]fsm.LogEntry{{Index: state.Applied() + 1, Data: fsm.Encode(command, fsm.Format)}})[0].Err; err != nil {
 					t.Fatal(err)
 				}
 			}

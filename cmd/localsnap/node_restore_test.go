@@ -376,7 +376,7 @@ func applyToBackup(t *testing.T, path string, commands ...fsm.Command) {
 	defer state.Discard()
 
 	for _, c := range commands {
-		check(state.Apply([]fsm.LogEntry{{Index: state.Applied() + 1, Data: fsm.Encode(c)}})[0].Err)
+		check(state.Apply([]fsm.LogEntry{{Index: state.Applied() + 1, Data: fsm.Encode(c, fsm.Format)}})[0].Err)
 	}
 
 	var changed bytes.Buffer

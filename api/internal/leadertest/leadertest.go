@@ -63,7 +63,7 @@ func NewOfFormat(t testing.TB, format uint64, change func(*fsm.Settings)) *Metad
 func (m *Metadata) Do(_ context.Context, c fsm.Command) (any, error) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	r := m.FSM.Apply([]fsm.LogEntry{{Index: m.FSM.Applied() + 1, Data: fsm.Encode(c)}})[0]
+	r := m.FSM.Apply([]fsm.LogEntry{{Index: m.FSM.Applied() + 1, Data: fsm.Encode(c, fsm.Format)}})[0]
 	return r.Value, r.Err
 }
 

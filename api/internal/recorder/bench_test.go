@@ -27,7 +27,7 @@ func newBusyLeader(b *testing.B, volumes int) fakeLeader {
 			fsm.CreateVolume{User: "ann", Path: path, Size: 1 << 30, Time: uint64(leadertest.Epoch.UnixMicro())},
 			fsm.Attach{Path: path, Gateway: "test", Session: uuid.New()},
 		} {
-			entries = append(entries, fsm.LogEntry{Index: w.FSM.Applied() + uint64(len(entries)) + 1, Data: fsm.Encode(c)})
+			entries = append(entries, fsm.LogEntry{Index: w.FSM.Applied() + uint64(len(entries)) + 1, Data: fsm.Encode(c, fsm.Format)})
 		}
 	}
 	w.gateway = cluster.Gateway{Connected: true, Traffic: make(map[uint64]meter.Amounts), Timings: make(map[uint64]latency.Timings)}

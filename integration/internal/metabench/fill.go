@@ -77,7 +77,7 @@ func unitCommands(unit int, now uint64) []fsm.Command {
 func apply(state *fsm.FSM, commands []fsm.Command) error {
 	var entries []fsm.LogEntry
 	for i, c := range commands {
-		entries = append(entries, fsm.LogEntry{Index: state.Applied() + 1 + uint64(i), Data: fsm.Encode(c)})
+		entries = append(entries, fsm.LogEntry{Index: state.Applied() + 1 + uint64(i), Data: fsm.Encode(c, fsm.Format)})
 	}
 
 	for i, result := range state.Apply(entries) {

@@ -24,7 +24,7 @@ func emptyBackup(t *testing.T, id uuid.UUID) ([]byte, string) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	named := state.Apply([]fsm.LogEntry{{Index: 1, Data: fsm.Encode(fsm.InitCluster{Settings: fsm.DefaultSettings(id)})}})[0]
+	named := state.Apply([]fsm.LogEntry{{Index: 1, Data: fsm.Encode(fsm.InitCluster{Settings: fsm.DefaultSettings(id)}, fsm.Format)}})[0]
 	if err := errors.Join(named.Err, state.Close()); err != nil {
 		t.Fatal(err)
 	}

@@ -39,8 +39,8 @@ func editedCopy(t *testing.T, format uint64, old, new string) []byte {
 	state, err := fsm.Open(filepath.Join(t.TempDir(), "state"))
 	must(t, err)
 	state.Apply([]fsm.LogEntry{
-		{Index: 1, Data: fsm.Encode(fsm.Upgrade{Format: format})},
-		{Index: 2, Data: fsm.Encode(fsm.CreateVolume{User: "ann", Path: "/db", Size: 1 << 30})},
+		{Index: 1, Data: fsm.Encode(fsm.Upgrade{Format: format}, fsm.Format)},
+		{Index: 2, Data: fsm.Encode(fsm.CreateVolume{User: "ann", Path: "/db", Size: 1 << 30}, fsm.Format)},
 	})
 	var plain, compressed bytes.Buffer
 	_, err = state.WriteTo(&plain)

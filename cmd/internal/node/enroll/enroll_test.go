@@ -64,7 +64,7 @@ func newMetadata(t *testing.T) *metadata {
 func (m *metadata) Do(_ context.Context, c fsm.Command) (any, error) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	r := m.state.Apply([]fsm.LogEntry{{Index: m.state.Applied() + 1, Data: fsm.Encode(c)}})[0]
+	r := m.state.Apply([]fsm.LogEntry{{Index: m.state.Applied() + 1, Data: fsm.Encode(c, fsm.Format)}})[0]
 	return r.Value, r.Err
 }
 
