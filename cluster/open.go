@@ -177,7 +177,7 @@ func (n *Node) closeTimeout() time.Duration {
 	}
 
 	const bytesPerTimeout = 128 << 20
-	return n.config.DiskTimeout * time.Duration(1+n.state.Size().Pages/bytesPerTimeout)
+	return n.config.DiskTimeout * time.Duration(1+n.state.Size().Memory()/bytesPerTimeout)
 }
 
 // awaitGoroutines waits for all goroutines that use the member's files. Raft and the stream must have stopped.

@@ -38,7 +38,8 @@ var neverAccepted = map[string]string{
 // plays the leader's steps, and restores of the metadata.
 //
 // After each command, nothing has panicked, a refusal has changed nothing but its receipt, and all invariants hold.
-// Some walks also run on bbolt, which must give the same results and the same records.
+// Some walks also run on bbolt, which must give the same results and the same records. A walk in the previous format
+// also runs in the newest one, which must give the same results until the two formats are meant to differ.
 func TestAnyCommand(t *testing.T) {
 	t.Parallel()
 	wanted, complete := *anyCommands, true
@@ -57,6 +58,9 @@ func TestAnyCommand(t *testing.T) {
 		if number%fileEvery == 0 {
 			w.addFile()
 		}
+		if format < Format {
+			w.addUpgraded()
+		}
 		w.run()
 	}
 
@@ -64,7 +68,7 @@ func TestAnyCommand(t *testing.T) {
 		found := tally.findings[key]
 		t.Errorf("%d times %s", found.count, found.example)
 	}
-	t.Logf("seed %d, %d commands: %d with a key, %d on bbolt, %d refused", testseed.Seed(), tally.commands, tally.keyed, tally.onFile, tally.refused)
+	t.Logf("seed %d, %d commands: %d with a key, %d on bbolt, %d in two formats, %d refused", testseed.Seed(), tally.commands, tally.keyed, tally.onFile, tally.inTwoFormats, tally.refused)
 	if complete {
 		tally.checkAllAccepted(t)
 	}
@@ -72,7 +76,7 @@ func TestAnyCommand(t *testing.T) {
 
 // A walkTally has the results of all walks.
 type walkTally struct {
-	commands, keyed, onFile, refused int
+	commands, keyed, onFile, inTwoFormats, refused int
 
 	accepted map[string]int
 	findings map[string]*walkFinding // by their text, without names and numbers
@@ -105,11 +109,13 @@ type walk struct {
 	random *rand.Rand
 	number uint64
 
-	file    *FSM // nil unless the walk also runs on bbolt
-	records []walkRecord
-	history []Command // that has changed the state
-	keys    []Once    // for late copies
-	over    bool      // the walk has a finding, so its state means nothing
+	file     *FSM   // nil unless the walk also runs on bbolt
+	upgraded *Trial // nil unless the walk also runs in the newest format
+	records  []walkRecord
+	indexed  string    // the index entries at the time of records
+	history  []Command // that has changed the state
+	keys     []Once    // for late copies
+	over     bool      // the walk has a finding, so its state means nothing
 
 	focus walkFocus
 }
@@ -206,6 +212,9 @@ func (w *walk) apply(c Command) (value any) {
 	if w.file != nil {
 		w.compareResult(c, err)
 	}
+	if w.upgraded != nil {
+		w.compareUpgraded(c, Result{value, err})
+	}
 
 	_, refused := errors.AsType[*Error](err)
 	switch {
@@ -242,7 +251,7 @@ func (w *walk) checkState(c Command) {
 
 	w.State().setMeta(metaApplied, w.applied)
 	check := checker{State: w.State()}
-	check.run(check.invariants)
+	check.run(check.invariants, check.groupSizes)
 	if err := check.result(); err != nil {
 		w.report(c, "breaks an invariant: "+err.Error(), "")
 	}
@@ -250,8 +259,19 @@ func (w *walk) checkState(c Command) {
 	w.remember()
 }
 
+// groupSizes checks that no group is a prefix of another, whose entries the tree would count too.
+func (c *checker) groupSizes() {
+	sizes := map[indexEntry]int{}
+	c.eachEntry(func(e indexEntry) { sizes[indexEntry{index: e.index, group: e.group}]++ }, nil)
+	for e, want := range sizes {
+		if got := c.count(e.index, e.group); got != want {
+			c.fail("group %q of index %c has %d entries, but the tree counts %d", e.group, e.index, want, got)
+		}
+	}
+}
+
 // walkTables has the tables in a fixed order.
-var walkTables = bucketsOf(Format)
+var walkTables = slices.Concat(bucketsOf(Format), storedIndexBuckets)
 
 // remember copies the records, without the help of the undo log.
 func (w *walk) remember() {
@@ -261,6 +281,13 @@ func (w *walk) remember() {
 			w.records = append(w.records, walkRecord{name, *e})
 		}
 	}
+	w.indexed = w.indexEntries()
+}
+
+func (w *walk) indexEntries() string {
+	var all []byte
+	w.tree.Walk(func(key, value []byte) { all = append(append(all, key...), value...) })
+	return string(all)
 }
 
 // receiptMeta has the keys of the meta bucket that a receipt changes.
@@ -296,6 +323,9 @@ func (w *walk) firstChange(exceptReceipts bool) string {
 	if len(before) > 0 {
 		return fmt.Sprintf("%s %.40q", before[0].table, before[0].key)
 	}
+	if w.indexEntries() != w.indexed {
+		return "the index tree"
+	}
 	return ""
 }
 
@@ -328,7 +358,7 @@ func (w *walk) compareFile() {
 
 	var counted sizeMeter
 	must(counted.countAll(w.file.db))
-	if size := w.file.Size(); int64(size.Records) != counted.records.Load() || int64(size.Receipts) != counted.receipts.Load() {
+	if size := w.file.Size(); size.Records != counted.read().Records || size.Receipts != counted.read().Receipts {
 		w.report(last, "leaves a wrong size", "")
 	}
 	if want := w.State().indexReceipts().clocks; !reflect.DeepEqual(w.file.receipts.clocks, want) || !reflect.DeepEqual(w.view.receipts.clocks, want) {

@@ -4,8 +4,6 @@ import (
 	"context"
 	"errors"
 	"io"
-
-	"go.etcd.io/bbolt"
 )
 
 // Backup verifies the state and writes a sealed copy of it, which Open accepts. The copy includes every
@@ -73,8 +71,8 @@ func CheckBackup(r io.Reader, view func(*State) error) error {
 	}
 	defer f.Discard()
 
-	err = f.db.Update(func(tx *bbolt.Tx) error {
-		if s := (&State{tx: tx}); s.Format() < exactSpansFormat {
+	err = f.db.update(func(s *State) error {
+		if s.Format() < exactSpansFormat {
 			s.recountSpans() // wrong counts are no damage, and the upgrade after a restore corrects them too
 		}
 		return nil

@@ -49,10 +49,9 @@ func TestBackupSize(t *testing.T) {
 		before = size
 	}
 
-	if each := before / uint64(2*volumes); each < 150 || each > 250 {
-		t.Errorf("a record takes %d bytes on average, but the manual states about 200", each)
+	if each := before / uint64(2*volumes); each < 50 || each > 85 {
+		t.Errorf("a record takes %d bytes on average, but the manual states about 70", each)
 	}
-
 }
 
 func compressedBackupSize(f *FSM) uint64 {

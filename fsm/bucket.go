@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"context"
 	"hash/crc32"
+	"slices"
 	"sync/atomic"
 
 	"go.etcd.io/bbolt"
@@ -96,6 +97,14 @@ func (t *transaction) bucket(name string) *bucket {
 	b.finder = b.cursor()
 	t.opened = append(t.opened, b)
 	return b
+}
+
+// dropBucket deletes a bucket with its records.
+func (t *transaction) dropBucket(name string) {
+	t.guard.Buckets()
+	t.guard.WholeBucket(name)
+	must(t.raw.DeleteBucket([]byte(name)))
+	t.opened = slices.DeleteFunc(t.opened, func(b *bucket) bool { return b.name == name })
 }
 
 // A bucket is a bbolt bucket with the checks of a [transaction].

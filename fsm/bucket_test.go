@@ -6,8 +6,6 @@ import (
 	"fmt"
 	"math/rand/v2"
 	"testing"
-
-	"go.etcd.io/bbolt"
 )
 
 // The checks accept every tree that bbolt builds: deep ones, with overflow pages, and after the deletion of long ranges.
@@ -43,6 +41,6 @@ func TestSoundTreesPass(t *testing.T) {
 				changeRange(s.bucket(bucketTerms))
 			}
 		}))
-		v.check(v.committed().View(func(tx *bbolt.Tx) error { return v.committed().verify(context.Background(), tx) }))
+		v.check(v.committed().view(func(s *State) error { return v.committed().verify(context.Background(), s) }))
 	}
 }

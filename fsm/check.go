@@ -9,7 +9,6 @@ import (
 	"sync"
 
 	"github.com/google/uuid"
-	"go.etcd.io/bbolt"
 
 	"github.com/localsnap/localsnap/chunkserver/chunk"
 )
@@ -45,8 +44,8 @@ func (db database) checkInvariants() []error {
 	for i, group := range invariantGroups {
 		running.Go(func() {
 			var c checker
-			err := db.View(func(tx *bbolt.Tx) error {
-				c.State = &State{tx: tx}
+			err := db.view(func(s *State) error {
+				c.State = s
 				c.run(func() { group(&c) })
 				return nil
 			})

@@ -7,7 +7,6 @@ import (
 	"testing"
 
 	"github.com/localsnap/localsnap/chunkserver/chunk"
-	"go.etcd.io/bbolt"
 )
 
 // changed stores a modified record, bypassing the commands.
@@ -23,10 +22,13 @@ func TestCheckSeesDamage(t *testing.T) {
 		breakIt func(*State)
 		want    string // substring of the error
 	}{
-		"index entry lost":    {func(s *State) { s.bucket(bucketIndex).Delete([]byte("n/\x00a")) }, "is missing"},
-		"index entry made up": {func(s *State) { s.bucket(bucketIndex).Put([]byte("n/\x00z"), []byte("v12345678")) }, "index entry"},
-		"count wrong":         {func(s *State) { s.add(span(wholeGroup, byName, "/\x00", ""), 1) }, "count of"},
-		"count lost":          {func(s *State) { s.bucket(bucketCounts).Delete(span(wholeGroup, byName, "/\x00", "")) }, "is missing"},
+		"index entry lost":     {func(s *State) { s.bucket(bucketIndex).Delete([]byte("n/\x00a")) }, "is missing"},
+		"index entry made up":  {func(s *State) { s.bucket(bucketIndex).Put([]byte("n/\x00z"), []byte("v12345678")) }, "index entry"},
+		"tree's entry lost":    {func(s *State) { s.tree.Delete([]byte("n/\x00a")) }, "is missing"},
+		"tree's entry made up": {func(s *State) { s.tree.Put([]byte("n/\x00z"), nil) }, "belongs to no record"},
+		"tree's entry wrong":   {func(s *State) { s.tree.Put([]byte("n/\x00a"), []byte("v12345678")) }, "want 76"},
+		"count wrong":          {func(s *State) { s.add(span(wholeGroup, byName, "/\x00", ""), 1) }, "count of"},
+		"count lost":           {func(s *State) { s.bucket(bucketCounts).Delete(span(wholeGroup, byName, "/\x00", "")) }, "is missing"},
 		"last count lost": {func(s *State) {
 			last := s.bucket(bucketCounts).before([]byte{0xff})
 			s.bucket(bucketCounts).Delete(last)
@@ -113,7 +115,7 @@ func TestCheckSeesDamage(t *testing.T) {
 		if err := f.Check(); err != nil {
 			t.Fatalf("before any damage: %v", err)
 		}
-		f.committed().Update(func(tx *bbolt.Tx) error { c.breakIt(&State{tx: tx}); return nil })
+		f.committed().update(func(s *State) error { c.breakIt(s); return nil })
 		if err := f.Check(); err == nil || !strings.Contains(err.Error(), c.want) {
 			t.Errorf("%s: Check = %v, want %q", name, err, c.want)
 		}

@@ -1,114 +1,87 @@
 package fsm
 
 import (
-	"bytes"
-	"slices"
-	"strings"
+	"encoding/binary"
+	"iter"
+
+	"github.com/localsnap/localsnap/fsm/internal/btree"
 )
 
-// An expectedIndex collects the index entries that the records call for.
-type expectedIndex struct{ entries longList[expectedEntry] }
+// An expectedIndex has the index entries that the records call for. Each value begins with the length of the entry's
+// group, as a u16, because the stored counts depend on it.
+type expectedIndex struct{ tree *btree.Tree }
 
-// An expectedEntry is an indexEntry in a compact form, because a large state has millions.
-type expectedEntry struct {
-	text             string // the full key, and the value
-	groupEnd, keyEnd int32
+const groupLenLen = 2
+
+func (c *checker) expectedIndex() expectedIndex {
+	var builder btree.Builder
+	add := func(e indexEntry) {
+		value := binary.BigEndian.AppendUint16(new(keyBuffer)[:0], uint16(len(e.group)))
+		builder.Add(new(keyBuffer).of(e.index, e.group, e.key), append(value, e.value...))
+	}
+	c.eachEntry(add, func(table string, key []byte) { c.fail("record %x in bucket %q is not under its key", key, table) })
+
+	tree, duplicates := builder.Build()
+	for _, key := range duplicates {
+		c.fail("two records have the index entry %q", key)
+	}
+	return expectedIndex{tree}
 }
 
-func (e expectedEntry) fullKey() string { return e.text[:e.keyEnd] }
-
-func (e expectedEntry) entry() indexEntry {
-	return indexEntry{index(e.text[0]), e.text[1:e.groupEnd], e.text[e.groupEnd:e.keyEnd], e.text[e.keyEnd:]}
-}
-
-func (x *expectedIndex) add(e indexEntry) {
-	groupEnd := 1 + len(e.group)
-	text := string([]byte{byte(e.index)}) + e.group + e.key + e.value
-	x.entries.add(expectedEntry{text, int32(groupEnd), int32(groupEnd + len(e.key))})
-}
-
-// enter adds the entries of all records of a type to index, and checks that each record is under its key.
-func enter[R record](c *checker, index *expectedIndex) {
-	var none R
-	must(c.bucket(none.table()).forEach(func(key, data []byte) error {
-		r := parse[R](data)
-		if !bytes.Equal(r.key(), key) {
-			c.fail("record %+v is not under its key", r)
+// entries iterates over the entries in the order of their full keys.
+func (x expectedIndex) entries(yield func(indexEntry) bool) {
+	for key, value := range x.tree.From(nil) {
+		groupEnd := 1 + int(binary.BigEndian.Uint16(value))
+		if !yield(indexEntry{index(key[0]), string(key[1:groupEnd]), string(key[groupEnd:]), string(value[groupLenLen:])}) {
+			return
 		}
-
-		for _, e := range r.entries() {
-			if c.hasIndex(e.index) {
-				index.add(e)
-			}
-		}
-		return nil
-	}))
-}
-
-// indexes compares the stored index and counts with those that the records call for.
-func (c *checker) indexes() {
-	index := new(expectedIndex)
-	enter[Volume](c, index)
-	enter[Snapshot](c, index)
-	enter[Task](c, index)
-	enter[Directory](c, index)
-	enter[Attachment](c, index)
-	enter[Chunkserver](c, index)
-	enter[pool](c, index)
-	enter[copyset](c, index)
-	enter[Event](c, index)
-	enter[Token](c, index)
-	enter[Account](c, index)
-	enter[Machine](c, index)
-	enter[Reservation](c, index)
-	enter[Deletion](c, index)
-	enter[reissue](c, index)
-
-	sorted := index.entries.slice()
-	*index = expectedIndex{} // frees its copy
-	slices.SortFunc(sorted, func(a, b expectedEntry) int { return strings.Compare(a.fullKey(), b.fullKey()) })
-	sorted = slices.CompactFunc(sorted, func(a, b expectedEntry) bool {
-		shared := a.fullKey() == b.fullKey()
-		if shared {
-			c.fail("two records have the index entry %q", a.fullKey())
-		}
-		return shared
-	})
-
-	c.compareEntries(sorted)
-	c.compareCounts(sorted)
-}
-
-// compareEntries walks the stored index beside the expected one, which is sorted.
-func (c *checker) compareEntries(expected []expectedEntry) {
-	must(c.bucket(bucketIndex).forEach(func(k, v []byte) error {
-		for ; len(expected) > 0 && expected[0].fullKey() < string(k); expected = expected[1:] {
-			c.fail("index entry %q is missing", expected[0].fullKey())
-		}
-
-		isExpected := len(expected) > 0 && expected[0].fullKey() == string(k)
-		if !isExpected {
-			c.fail("index entry %q -> %x belongs to no record", k, v)
-			return nil
-		}
-		if want := expected[0].entry().value; want != string(v) {
-			c.fail("index entry %q -> %x, want %x", k, v, want)
-		}
-		expected = expected[1:]
-		return nil
-	}))
-	for _, e := range expected {
-		c.fail("index entry %q is missing", e.fullKey())
 	}
 }
 
-// compareCounts recomputes the counts from the expected index, which is sorted.
-func (c *checker) compareCounts(expected []expectedEntry) {
-	counts := c.countSorted(func(yield func(indexEntry) bool) {
-		for i := 0; i < len(expected) && yield(expected[i].entry()); {
-			i++
+// indexes compares the index tree, and the stored index and counts, with those that the records call for.
+func (c *checker) indexes() {
+	expected := c.expectedIndex()
+	c.compareEntries("index entry", expected, c.walkIndex)
+	if !c.storesIndex() {
+		return
+	}
+
+	c.compareEntries("stored index entry", expected, func(visit func(key, value []byte)) {
+		for key, value := range c.bucket(bucketIndex).withPrefix(nil) {
+			visit(key, value)
 		}
 	})
+	c.compareCounts(expected)
+}
+
+// compareEntries walks an index beside the expected one. what names its entries in a failure.
+func (c *checker) compareEntries(what string, expected expectedIndex, walk func(visit func(key, value []byte))) {
+	next, stop := iter.Pull2(expected.tree.From(nil))
+	defer stop()
+
+	wantKey, wantValue, more := next()
+	walk(func(key, value []byte) {
+		for ; more && string(wantKey) < string(key); wantKey, wantValue, more = next() {
+			c.fail("%s %q is missing", what, wantKey)
+		}
+
+		if string(wantKey) != string(key) {
+			c.fail("%s %q -> %x belongs to no record", what, key, value)
+			return
+		}
+		if want := wantValue[groupLenLen:]; string(want) != string(value) {
+			c.fail("%s %q -> %x, want %x", what, key, value, want)
+		}
+		wantKey, wantValue, more = next()
+	})
+	for ; more; wantKey, _, more = next() {
+		c.fail("%s %q is missing", what, wantKey)
+	}
+}
+
+// compareCounts recomputes the stored counts from the expected index.
+func (c *checker) compareCounts(expected expectedIndex) {
+	counts := c.countSorted(expected.entries)
 
 	must(c.bucket(bucketCounts).forEach(func(k, v []byte) error {
 		for ; len(counts) > 0 && counts[0].span < string(k); counts = counts[1:] {

@@ -6,6 +6,7 @@ import (
 	"hash/crc32"
 	"math"
 	"math/bits"
+	"slices"
 
 	"go.etcd.io/bbolt"
 )
@@ -104,20 +105,19 @@ func (t *transaction) readFormat() uint64 {
 	return format
 }
 
-// setFormat raises the format, and creates its buckets. It converts all records if the new format is the first with checksums.
+// setFormat raises the format, and gives the file its buckets. It converts all records if the new format is the first with checksums.
 func (t *transaction) setFormat(format uint64) {
-	convert := t.format < checksumFormat && format >= checksumFormat
+	before, kept := t.format, bucketsOf(format)
 	t.format = format
-	if convert {
-		for _, name := range buckets {
+	for _, name := range bucketsOf(before) {
+		switch {
+		case !slices.Contains(kept, name):
+			t.dropBucket(name)
+		case before < checksumFormat && format >= checksumFormat:
 			t.bucket(name).addChecksums()
 		}
 	}
-
-	if format >= receiptFormat {
-		_, err := t.raw.CreateBucketIfNotExists([]byte(bucketReceipts))
-		must(err)
-	}
+	must(createBuckets(t.raw, format))
 
 	meta := t.bucket(bucketMeta)
 	must(meta.put(keyFormat, []byte(number(format))))

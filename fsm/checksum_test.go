@@ -84,12 +84,12 @@ func (v victim) edit(name string, fn func(*bbolt.Bucket) error) {
 
 // update runs fn like a command.
 func (v victim) update(fn func(*State)) error {
-	return v.committed().Update(func(tx *bbolt.Tx) error { fn(&State{tx: tx}); return nil })
+	return v.committed().update(func(s *State) error { fn(s); return nil })
 }
 
 // view runs fn like a query.
 func (v victim) view(fn func(*State)) error {
-	return v.committed().View(func(tx *bbolt.Tx) error { fn(&State{tx: tx}); return nil })
+	return v.committed().view(func(s *State) error { fn(s); return nil })
 }
 
 func (v victim) verify() error { return Verify(bytes.NewReader(v.image())) }
@@ -255,7 +255,7 @@ func TestPanicIsDamageOnlyOnDamagedState(t *testing.T) {
 	}()
 
 	// The conversion of this value to a UUID panics.
-	v.edit(bucketIndex, func(b *bbolt.Bucket) error { return b.Put(indexKey(byDestination, text("/new"), "x"), []byte{1}) })
+	v.check(v.update(func(s *State) { s.addEntry(indexEntry{byDestination, text("/new"), "x", "\x01"}) }))
 	expectDamage(t, "View", v.View(func(s *State) error { s.tasksAt("/new"); return nil }))
 	expectDamage(t, "Apply", applyAll(v.FSM, Clone{User: "ann", Path: "/v00", Name: "s", Destination: "/new", UUID: id(99)})[0].Err)
 }
@@ -264,7 +264,7 @@ func TestPanicIsDamageOnlyOnDamagedState(t *testing.T) {
 func TestPrevSkipsEmptiedPages(t *testing.T) {
 	t.Parallel()
 	f := open(t) // its cleanup checks the counts
-	do(t, f, Upgrade{Format: Format})
+	do(t, f, Upgrade{Format: derivedIndexFormat - 1})
 	emptyPages(f)
 }
 
@@ -282,7 +282,7 @@ func TestWrongSpansAreNoDamage(t *testing.T) {
 	if err := errors.Join(f.Backup(&saved), CheckBackup(&saved, func(*State) error { return nil })); err != nil {
 		t.Error(err)
 	}
-	do(t, f, Upgrade{Format: Format})
+	do(t, f, Upgrade{Format: derivedIndexFormat - 1})
 }
 
 // emptyPages deletes so many directories in one transaction that pages of the counts become empty.
@@ -303,7 +303,7 @@ func TestRandomFlips(t *testing.T) {
 	t.Parallel()
 	seed := testSeed(t)
 	rng := rand.New(rand.NewPCG(seed, 0))
-	for _, format := range []uint64{10, Format} {
+	for _, format := range []uint64{10, derivedIndexFormat - 1, Format} {
 		v := newVictim(t, format)
 		image, steps := v.image(), flipSteps(v)
 		var want []string
@@ -414,6 +414,9 @@ func TestChecksumMutants(t *testing.T) {
 	skip("TestPanicIsDamageOnlyOnDamagedState", "verify.go", "!errors.Is(found, chunk.ErrDamaged)", "c.Format() < checksumFormat")
 	edit("TestWrongSpansAreNoDamage", "format.go", "s.recountSpans()", "")
 	skip("TestWrongSpansAreNoDamage", "backup.go", "s.Format() < exactSpansFormat")
+	edit("TestFlipsInTheTree", "verify.go", "s.walkIndex(func(_, _ []byte) {})", "")
+	edit("TestUpgradeChecksTheDroppedPages", "bucket.go", "t.guard.WholeBucket(name)", "")
+	skip("TestDigestCoversTheTree", "digest.go", "!s.storesIndex()")
 	mutants.Hunt{}.Catch(t, all)
 }
 

@@ -81,7 +81,7 @@ func TestEachTableIsAmongStoredValues(t *testing.T) {
 		}
 	}
 
-	for _, name := range buckets {
+	for _, name := range bucketsOf(oldestFormat) {
 		if !listed[name] {
 			t.Errorf("storedValues lacks the records of bucket %q", name)
 		}

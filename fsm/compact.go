@@ -45,19 +45,19 @@ func (db database) compacted() database {
 	return kept
 }
 
-// copyTo copies all records and the sums of their checksums into an empty database, and compares the digests.
+// copyTo copies all records and the sums of their checksums into an empty database, and compares their hashes.
 func (db database) copyTo(target database) error {
 	if err := bbolt.Compact(target.DB.DB, db.DB.DB, compactBatch); err != nil {
 		return err
 	}
 
-	want, errSource := db.digest()
-	got, errTarget := target.digest()
+	want, errSource := db.hashRecords()
+	got, errTarget := target.hashRecords()
 	if err := errors.Join(errSource, errTarget); err != nil {
 		return err
 	}
 	if got != want {
-		return errors.New("the copy of the state has another digest")
+		return errors.New("the copy of the state has another hash")
 	}
 	return nil
 }
@@ -73,11 +73,11 @@ func (db database) withoutReceipts(ctx context.Context) (database, error) {
 		return database{}, err
 	}
 
-	err = db.View(func(source *bbolt.Tx) error {
+	err = db.view(func(source *State) error {
 		if err := db.verify(ctx, source); err != nil {
 			return err
 		}
-		return source.ForEach(func(name []byte, b *bbolt.Bucket) error {
+		return source.tx.ForEach(func(name []byte, b *bbolt.Bucket) error {
 			if string(name) == bucketReceipts {
 				return nil
 			}
@@ -139,10 +139,11 @@ func startWithoutReceipts(tx *bbolt.Tx) error {
 	return err
 }
 
-func (db database) digest() (d Digest, err error) {
-	err = db.View(func(tx *bbolt.Tx) error {
-		d = (&State{tx: tx}).digest()
+// hashRecords returns a hash of all that the file stores.
+func (db database) hashRecords() (sum string, err error) {
+	err = db.view(func(s *State) error {
+		sum = string(s.hashRecords().Sum(nil))
 		return nil
 	})
-	return d, err
+	return sum, err
 }

@@ -13,7 +13,7 @@ func TestLoadingDropsFreePages(t *testing.T) {
 		f := open(t)
 		do(t, f, Upgrade{Format: format}, CreateVolume{User: "ann", Path: "/a", Size: gib}, Delete{User: "ann", Path: "/a"})
 		var create, remove []Command
-		for i := range 1000 {
+		for i := range 4000 {
 			path := fmt.Sprint("/", strings.Repeat("x", 250), i)
 			create, remove = append(create, CreateDir{User: "ann", Path: path}), append(remove, Delete{User: "ann", Path: path})
 		}

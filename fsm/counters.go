@@ -1,6 +1,6 @@
 package fsm
 
-// Most commands read and replace the same few counters, in the buckets meta and counts. Each access would search
+// Most commands read and replace the same few counters, in the bucket meta, and before format 18 in counts. Each access would search
 // bbolt's tree and check its pages. So a transaction that applies commands keeps the records of those buckets that
 // it has used in a map, and passes only the last value of each to bbolt.
 //
@@ -18,8 +18,10 @@ func (t *transaction) cacheCounters() {
 	if t.format < checksumFormat { // an upgrade may rewrite all records, past the cache
 		return
 	}
-	for _, name := range []string{bucketMeta, bucketCounts} {
-		t.bucket(name).counters = make(counterCache)
+
+	t.bucket(bucketMeta).counters = make(counterCache)
+	if t.format < derivedIndexFormat {
+		t.bucket(bucketCounts).counters = make(counterCache)
 	}
 }
 

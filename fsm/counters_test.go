@@ -11,7 +11,7 @@ import (
 func TestCounterCacheChangesNothing(t *testing.T) {
 	t.Parallel()
 	seed := testSeed(t)
-	cached, plain := newVictim(t, Format), newVictim(t, Format)
+	cached, plain := newVictim(t, derivedIndexFormat-1), newVictim(t, derivedIndexFormat-1)
 
 	for round := range uint64(30) {
 		var got, want []string

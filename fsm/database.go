@@ -12,13 +12,15 @@ import (
 
 	"github.com/localsnap/localsnap/chunkserver/bolt"
 	"github.com/localsnap/localsnap/chunkserver/chunk"
+	"github.com/localsnap/localsnap/fsm/internal/btree"
 )
 
 // A database is a state in a memory file. bbolt maps its file, and trusts every page. On a disk, a page
 // could come back changed after the kernel has evicted it, and a page fault could kill or freeze the process.
 type database struct {
 	*bolt.DB
-	file *os.File // bbolt closes it
+	file  *os.File // bbolt closes it
+	index *indexVersions
 }
 
 // ErrNewerFormat means that this version cannot open a state file or backup.
@@ -35,11 +37,12 @@ func newDatabase(name string) (database, error) {
 		return database{}, err
 	}
 
-	err = db.Update(func(tx *bbolt.Tx) error {
-		if err := createBuckets(tx); err != nil {
+	db.index.reset(btree.New())
+	err = db.update(func(s *State) error {
+		if err := createBuckets(s.tx, oldestFormat); err != nil {
 			return err
 		}
-		(&State{tx: tx}).bootstrap()
+		s.bootstrap()
 		return nil
 	})
 	if err != nil {
@@ -48,8 +51,8 @@ func newDatabase(name string) (database, error) {
 	return db, nil
 }
 
-func createBuckets(tx *bbolt.Tx) error {
-	for _, name := range buckets {
+func createBuckets(tx *bbolt.Tx, format uint64) error {
+	for _, name := range bucketsOf(format) {
 		if _, err := tx.CreateBucketIfNotExists([]byte(name)); err != nil {
 			return err
 		}
@@ -57,7 +60,7 @@ func createBuckets(tx *bbolt.Tx) error {
 	return nil
 }
 
-// loadCopy reads and verifies a copy that WriteTo has written.
+// loadCopy reads and verifies a copy that WriteTo has written. The result has no index yet.
 func loadCopy(name string, r io.Reader) (database, error) {
 	file, err := readIntoMemory(name, r)
 	if err != nil {
@@ -75,7 +78,25 @@ func loadSealed(name string, r io.Reader) (database, error) {
 	if err := unseal(file); err != nil {
 		return database{}, errors.Join(err, file.Close())
 	}
-	return openVerified(file)
+	db, err := openVerified(file)
+	if err != nil {
+		return database{}, err
+	}
+	return db.completed()
+}
+
+// completed prepares a loaded state for queries and commands. It closes db if it fails.
+func (db database) completed() (database, error) {
+	err := db.Update(func(tx *bbolt.Tx) error {
+		return createBuckets(tx, (&State{tx: tx}).Format()) // older versions created fewer buckets
+	})
+	if err == nil {
+		err = db.deriveIndex()
+	}
+	if err != nil {
+		return database{}, errors.Join(err, db.Close())
+	}
+	return db, nil
 }
 
 func readIntoMemory(name string, r io.Reader) (*os.File, error) {
@@ -167,7 +188,7 @@ func openDatabase(file *os.File) (database, error) {
 		_ = file.Close() // bbolt has closed it, unless it has panicked
 		return database{}, err
 	}
-	return database{db, file}, nil
+	return database{db, file, newIndexVersions()}, nil
 }
 
 // When a file outgrows its mapping, bbolt maps it again. That waits for all read transactions, and all new ones wait
@@ -192,10 +213,10 @@ func mappingSize() int {
 	return size
 }
 
-// verify checks all pages and records that a read transaction sees. Like any query, it panics with
+// verify checks all pages, records and index entries that a view sees. Like any query, it panics with
 // chunk.ErrDamaged at a corrupt record.
-func (db database) verify(ctx context.Context, tx *bbolt.Tx) error {
-	pageSize := db.Info().PageSize
+func (db database) verify(ctx context.Context, s *State) error {
+	tx, pageSize := s.tx, db.Info().PageSize
 	tree := bolt.Tree{
 		Path:     db.file.Name(),
 		File:     db.file,
@@ -210,7 +231,7 @@ func (db database) verify(ctx context.Context, tx *bbolt.Tx) error {
 	if err := checkFormat(db.file.Name(), tx); err != nil { // the format was valid when the state was opened
 		return fmt.Errorf("%w: %v", chunk.ErrDamaged, err)
 	}
-	return (&State{tx: tx}).until(ctx, func(s *State) error {
+	return (&State{tx: tx, tree: s.tree}).until(ctx, func(s *State) error {
 		s.verify()
 		return nil
 	})

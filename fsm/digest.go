@@ -48,14 +48,15 @@ func (f *FSM) startDigest() error {
 		f.taking.Unlock()
 		return err
 	}
+	s := &State{tx: tx, tree: db.index.at(tx.ID()).tree} // only the caller commits now
 	go func() {
 		defer f.taking.Unlock()
 		err := bolt.Try(f.path, func() error {
 			defer tx.Rollback()
-			if err := db.verify(context.Background(), tx); err != nil {
+			if err := db.verify(context.Background(), s); err != nil {
 				return err
 			}
-			d := (&State{tx: tx}).digest()
+			d := s.digest()
 			f.taken.Store(&d)
 			return nil
 		})
@@ -67,6 +68,18 @@ func (f *FSM) startDigest() error {
 }
 
 func (s *State) digest() Digest {
+	all := s.hashRecords()
+	if !s.storesIndex() {
+		s.walkIndex(func(key, value []byte) {
+			add(all, key)
+			add(all, value)
+		})
+	}
+	return Digest{Index: s.meta(metaApplied), Sum: hex.EncodeToString(all.Sum(nil))}
+}
+
+// hashRecords returns the hash of all buckets.
+func (s *State) hashRecords() hash.Hash {
 	all := sha256.New()
 	// Buckets are hashed in name order. Empty ones are skipped, because servers of different
 	// versions create different buckets.
@@ -81,7 +94,7 @@ func (s *State) digest() Digest {
 			add(all, withoutWording(b.name, key, value))
 		})
 	}
-	return Digest{Index: s.meta(metaApplied), Sum: hex.EncodeToString(all.Sum(nil))}
+	return all
 }
 
 // add hashes p with a length prefix, so that adjacent values are unambiguous.

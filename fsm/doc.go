@@ -47,7 +47,7 @@
 //   - [State.Purges] finds all garbage, and no view references that garbage.
 //   - A path has at most one clone task and one recover task.
 //   - Every copyset ID is in one range, and a volume's range belongs to its pool.
-//   - All indexes and counts agree with the records (see index.go and rank.go).
+//   - All indexes and counts agree with the records (see index.go).
 //
 // # Rules for commands
 //
@@ -63,12 +63,12 @@
 // # Files
 //
 // Only fsm.go and the files of the subject Storage may import bbolt, and format.go writes the first record of
-// a new file. All other code reads and writes records through index.go and table.go. That way, each access
+// a new file. All other code reads and writes records through record.go, index.go and table.go. That way, each access
 // verifies its checksums, and also works on the in-memory state of a [Trial].
 //
 //   - The log: fsm.go, command.go, commandcodec.go, trait.go, admit.go, format.go, errors.go, entryerror.go, atomic.go, history.go, trial.go, observe.go, interrupt.go
-//   - Storage: gunzip.go, database.go, pending.go, compact.go, file.go, backup.go, statesize.go, bucket.go, counters.go, checksum.go, seal.go, verify.go, check.go, checkindex.go, longlist.go, state.go
-//   - Records and indexes: table.go, undolog.go, index.go, rank.go, total.go, digest.go, wording.go, codec.go, copysetcache.go
+//   - Storage: gunzip.go, database.go, pending.go, compact.go, file.go, backup.go, statesize.go, bucket.go, counters.go, checksum.go, seal.go, verify.go, indextree.go, check.go, checkindex.go, longlist.go, state.go
+//   - Records and indexes: table.go, undolog.go, record.go, index.go, storedindex.go, storedcounts.go, total.go, digest.go, wording.go, codec.go, copysetcache.go
 //   - Idempotency keys: once.go, receipt.go, receiptstore.go, receiptindex.go, birth.go, repeat.go
 //   - Names: path.go, name.go, directory.go, owned.go, label.go, chown.go
 //   - Volumes: volume.go, size.go, content.go, mark.go, encryption.go, persistentvolume.go, limit.go

@@ -36,7 +36,7 @@ func TestPackageCommentMapsAllFiles(t *testing.T) {
 		}
 		mayImport := subject == "Storage" || file == "fsm.go"
 		if !mayImport && bytes.Contains(source, []byte(`"go.etcd.io/bbolt"`)) {
-			t.Errorf("%s imports bbolt: use the functions of index.go instead", file)
+			t.Errorf("%s imports bbolt: use the functions of record.go instead", file)
 		}
 	}
 }

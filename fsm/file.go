@@ -8,8 +8,6 @@ import (
 	"io/fs"
 	"os"
 
-	"go.etcd.io/bbolt"
-
 	"github.com/localsnap/localsnap/chunkserver/chunk"
 	"github.com/localsnap/localsnap/internal/durable"
 )
@@ -87,11 +85,7 @@ func newFSM(path string, db database) (*FSM, error) {
 func (f *FSM) use(db database) error {
 	f.db = db
 	f.admitsAll.Store(false)
-	err := db.Update(func(tx *bbolt.Tx) error {
-		if err := createBuckets(tx); err != nil { // older versions created fewer buckets
-			return err
-		}
-		s := &State{tx: tx}
+	err := db.view(func(s *State) error {
 		f.applied.Store(s.meta(metaApplied))
 		f.receipts = s.indexReceipts()
 		return nil
@@ -163,11 +157,14 @@ func (f *FSM) save() error {
 // the copy by returning an error. The state is unchanged if the copy is corrupt or rejected.
 func (f *FSM) Restore(r io.Reader, accept func(*State) error) error {
 	db, err := loadCopy(f.path, r)
+	if err == nil {
+		db, err = db.completed() // before the lock, because it takes long
+	}
 	if err != nil {
 		return fmt.Errorf("restore metadata: %w", err)
 	}
 	if accept != nil {
-		err = db.View(func(tx *bbolt.Tx) error { return accept(&State{tx: tx}) })
+		err = db.view(accept)
 	}
 	if err != nil {
 		return errors.Join(fmt.Errorf("restore metadata: %w", err), db.Close())

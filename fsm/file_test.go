@@ -118,7 +118,7 @@ func TestFailedDigestStopsTheState(t *testing.T) {
 func TestFileMutants(t *testing.T) {
 	const copied = "TestCorruptStateIsNotCopied"
 	mutants.Hunt{}.Catch(t, []mutants.Mutant{
-		{Name: "corrupt state is sealed", By: copied, File: "seal.go", Old: "db.verify(ctx, tx)", New: "error(nil)"},
+		{Name: "corrupt state is sealed", By: copied, File: "seal.go", Old: "db.verify(ctx, s)", New: "error(nil)"},
 		{Name: "corrupt copy is opened", By: copied, File: "database.go", Old: "\t\t(&State{tx: tx}).verify()", New: ""},
 		{Name: "suspect file is reused", By: copied, File: "file.go", Old: "err = breakSeal(f.path)", New: ""},
 		{Name: "failed digest is ignored", By: "TestFailedDigestStopsTheState", File: "digest.go", Old: "f.failed.Store(&err)", New: ""},

@@ -7,8 +7,6 @@ import (
 	"sync"
 	"sync/atomic"
 	"time"
-
-	"go.etcd.io/bbolt"
 )
 
 // FSM is the state machine. It is safe for concurrent use, but only one goroutine at a time may
@@ -176,8 +174,8 @@ func (f *FSM) viewCommitted(fn func(*State) error) error {
 		return err
 	}
 
-	return f.db.View(func(tx *bbolt.Tx) error {
-		s := &State{tx: tx, decoded: f.decoded, receipts: f.receipts}
+	return f.db.view(func(s *State) error {
+		s.decoded, s.receipts = f.decoded, f.receipts
 		err := fn(s)
 		if s.checked != nil {
 			f.viewAccesses.Add(s.checked.accesses)

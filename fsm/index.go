@@ -4,7 +4,6 @@ import (
 	"bytes"
 	"encoding/binary"
 	"iter"
-	"maps"
 	"math"
 	"slices"
 
@@ -13,22 +12,15 @@ import (
 	"github.com/localsnap/localsnap/chunkserver/chunk"
 )
 
-// Records are stored under immutable keys, in one bucket per type. Indexes are derived from
-// the records: each record lists its index entries, and put and remove keep the index consistent.
-// Every entry belongs to a group, and groups are counted. "The volumes in this directory" or "the
-// clones of this snapshot" is thus a scan or a count, with no reference count that could drift.
+// The indexes are derived from the records: each record lists its index entries, and put and remove keep the
+// indexes consistent. Every entry belongs to a group. "The volumes in this directory" or "the clones of this
+// snapshot" is thus a scan or a count, with no reference count that could drift. All indexes share one tree
+// in memory (indextree.go):
 //
-//	index: u8 index | group | key -> value
+//	u8 index | group | key -> value
 //
 // The groups of an index either have equal length or end in a zero byte, which names cannot
 // contain, so no group is a prefix of another. Numbers are big-endian, so they sort bytewise.
-
-// record is a stored object, such as a volume or a snapshot.
-type record interface {
-	table() string // name of the bucket
-	key() []byte
-	entries() []indexEntry
-}
 
 // indexEntry is a record's entry in an index.
 type indexEntry struct {
@@ -102,32 +94,6 @@ const (
 	byHolder       index = '7' // tokens; key: user, hash
 )
 
-const (
-	bucketIndex  = "index"
-	bucketCounts = "counts"
-	bucketMeta   = "meta"
-	bucketTerms  = "terms" // see history.go
-)
-
-// bucketsOf returns the buckets of a file that has a format. Versions before format 12 take an unknown bucket for
-// damage, so only the upgrade to that format creates the bucket of the receipts.
-func bucketsOf(format uint64) []string {
-	if format < receiptFormat {
-		return buckets
-	}
-	return append(slices.Clip(buckets), bucketReceipts)
-}
-
-// buckets lists the buckets that a file has in every format.
-var buckets = []string{
-	bucketMeta, bucketIndex, bucketCounts, bucketTerms,
-	Volume{}.table(), Directory{}.table(), Snapshot{}.table(), Task{}.table(),
-	Attachment{}.table(), Chunkserver{}.table(), pool{}.table(), copyset{}.table(), Token{}.table(), Reservation{}.table(), Account{}.table(),
-	login{}.table(), Event{}.table(), BackupJob{}.table(), BackupRun{}.table(), Runner{}.table(),
-	JoinToken{}.table(), Machine{}.table(), NodeRecord{}.table(),
-	Deletion{}.table(), positions{}.table(), reissue{}.table(),
-}
-
 // number encodes n for use in a key.
 func number[N ~uint64 | ~uint32](n N) string {
 	var b [8]byte
@@ -146,106 +112,29 @@ func fromNumber(key []byte) uint64 {
 // text encodes a string that is followed by more of the key.
 func text(s string) string { return s + "\x00" }
 
-func (s *State) bucket(name string) table {
-	if s.trial != nil {
-		return table{memory: s.trial.table(name)}
-	}
-	return table{bucket: s.transaction().bucket(name)}
-}
-
-// indexed returns the record to which an index entry refers. It panics if the record is missing.
-func indexed[R record](s *State, key []byte) R {
-	r, ok := load[R](s, key)
-	if !ok {
-		panic(damagef("an index entry refers to record %x in bucket %q, which does not exist", key, r.table()))
-	}
-	return r
-}
-
-// load returns the record under a key.
-func load[R record](s *State, key []byte) (r R, ok bool) { return lookUp[R](s.bucket(r.table()), key) }
-
-// lookUp decodes the value under a key.
-func lookUp[T any](t table, key []byte) (value T, ok bool) {
-	if t.memory != nil {
-		if e := t.memory.get(key); e != nil {
-			return decodeEntry[T](e), true
-		}
-	} else if data := t.Get(key); data != nil {
-		return parse[T](data), true
-	}
-	return value, false
-}
-
-// recordsFrom iterates over the records of a type in the order of their keys, starting at a key.
-func recordsFrom[R record](s *State, first []byte) iter.Seq[R] {
-	return func(yield func(R) bool) {
-		var r R
-		t := s.bucket(r.table())
-		if m := t.memory; m != nil {
-			i, _ := m.find(first)
-			for i < len(m.entries) && yield(decodeEntry[R](m.entries[i])) {
-				i++
-			}
-			return
-		}
-		c := t.cursor()
-		key, data := c.Seek(first)
-		for key != nil && yield(parse[R](data)) {
-			key, data = c.Next()
-		}
-	}
-}
-
-// all returns all records of a type, in the order of their keys.
-func all[R record](s *State) []R {
-	var records longList[R]
-	for r := range recordsFrom[R](s, nil) {
-		records.add(r)
-	}
-	return records.slice()
-}
-
-// put inserts or replaces a record and updates the indexes and totals.
-func put[R record](s *State, r R) {
-	var before []indexEntry
-	t, key := s.bucket(r.table()), r.key()
-	old, ok := lookUp[R](t, key)
-	if ok {
-		before = old.entries()
-	}
-	s.updateProvisioned(old, r)
-	s.updateTotals(old, r)
-	s.updatePlacementVersion(r)
-	s.replaceEntries(before, r.entries())
-	if t.memory != nil && isStorable(key) {
-		if decoded := cacheable(r); decoded != nil {
-			t.memory.put(key, forms{decoded: decoded, format: s.Format()})
-			return
-		}
-	}
-	must(t.Put(key, marshal(&r, s.Format())))
-}
-
-// remove deletes the record that has the key of r.
-func remove[R record](s *State, r R) {
-	old, ok := load[R](s, r.key())
-	if !ok {
-		return
-	}
-	s.replaceEntries(old.entries(), nil)
-	s.updateProvisioned(old, nil)
-	s.updateTotals(old, nil)
-	s.updatePlacementVersion(r)
-	must(s.bucket(r.table()).Delete(r.key()))
-}
-
-// fullKey returns the entry's key in the index bucket.
+// fullKey returns the entry's key in the index.
 func (e indexEntry) fullKey() []byte { return indexKey(e.index, e.group, e.key) }
 
 func indexKey(i index, group, key string) []byte {
 	full := append(make([]byte, 0, 1+len(group)+len(key)), byte(i))
 	return append(append(full, group...), key...)
+}
+
+// A keyBuffer keeps the key of a search on the stack, unless that key is long.
+type keyBuffer [128]byte
+
+func (b *keyBuffer) of(i index, group, key string) []byte {
+	return append(append(append(b[:0], byte(i)), group...), key...)
+}
+
+// after returns the least key that follows all keys of a group.
+func (b *keyBuffer) after(i index, group string) []byte {
+	end := b.of(i, group, "")
+	for end[len(end)-1] == math.MaxUint8 { // no index has that byte
+		end = end[:len(end)-1]
+	}
+	end[len(end)-1]++
+	return end
 }
 
 // hasIndex reports whether the state's format maintains index i.
@@ -295,15 +184,14 @@ func collectEntries[R record](s *State, into map[string]indexEntry, indexes ...i
 	}
 }
 
-// addEntries stores all entries of a new index, keyed by fullKey. It inserts in key order, because there
-// may be very many.
+// addEntries adds all entries of a new index, keyed by fullKey.
 func (s *State) addEntries(index map[string]indexEntry) {
-	for _, key := range slices.Sorted(maps.Keys(index)) {
-		must(s.bucket(bucketIndex).Put([]byte(key), []byte(index[key].value)))
+	if s.storesIndex() {
+		s.storeEntries(index)
 	}
-	counts := s.countAll(index)
-	for _, span := range slices.Sorted(maps.Keys(counts)) {
-		s.add([]byte(span), counts[span])
+
+	for key, e := range index {
+		s.indexTree().Put([]byte(key), []byte(e.value))
 	}
 }
 
@@ -311,33 +199,84 @@ func (s *State) addEntries(index map[string]indexEntry) {
 func (s *State) replaceEntries(before, after []indexEntry) {
 	for _, e := range before {
 		if !slices.Contains(after, e) && s.hasIndex(e.index) {
-			must(s.bucket(bucketIndex).Delete(e.fullKey()))
-			s.countOut(e)
+			s.removeEntry(e)
 		}
 	}
 	for _, e := range after {
 		if !slices.Contains(before, e) && s.hasIndex(e.index) {
-			must(s.bucket(bucketIndex).Put(e.fullKey(), []byte(e.value)))
-			s.countIn(e)
+			s.addEntry(e)
 		}
 	}
 }
 
+func (s *State) addEntry(e indexEntry) {
+	key := e.fullKey()
+	must(checkKey(key))
+	if s.storesIndex() {
+		must(s.bucket(bucketIndex).Put(key, []byte(e.value)))
+		s.countIn(e)
+	}
+
+	s.undoLog().addEntry(key, s.indexTree().Put(key, []byte(e.value)))
+}
+
+func (s *State) removeEntry(e indexEntry) {
+	key := e.fullKey()
+	if s.storesIndex() {
+		must(s.bucket(bucketIndex).Delete(key))
+		s.countOut(e)
+	}
+
+	s.undoLog().addEntry(key, s.indexTree().Delete(key))
+}
+
 // find returns the value of an index entry, or nil if there is none.
 func (s *State) find(i index, group, key string) []byte {
-	return s.bucket(bucketIndex).Get(indexKey(i, group, key))
+	return s.indexTree().Get(new(keyBuffer).of(i, group, key))
 }
 
 // scan calls fn for each entry of a group in key order, starting at from, until fn returns false.
 // group may also be a prefix of several groups; keys then include the rest of the group. fn must
 // not modify the state.
 func (s *State) scan(i index, group, from string, fn func(key, value []byte) bool) {
-	first := indexKey(i, group, from)
+	first := new(keyBuffer).of(i, group, from)
 	prefix := first[:len(first)-len(from)]
-	c := s.bucket(bucketIndex).cursor()
-	for k, v := c.Seek(first); bytes.HasPrefix(k, prefix); k, v = c.Next() {
-		if !fn(k[len(prefix):], v) {
+	for key, value := range s.indexTree().From(first) {
+		if !bytes.HasPrefix(key, prefix) || !fn(key[len(prefix):], value) {
 			return
+		}
+		s.countAccess()
+	}
+}
+
+// count returns the number of entries in a group.
+func (s *State) count(i index, group string) int {
+	return s.indexTree().Count(new(keyBuffer).of(i, group, ""), new(keyBuffer).after(i, group))
+}
+
+// rank returns how many entries of a group come before a key.
+func (s *State) rank(i index, group, key string) int {
+	return s.indexTree().Count(new(keyBuffer).of(i, group, ""), new(keyBuffer).of(i, group, key))
+}
+
+// seek returns the key at an offset in a group. The offset must be in range.
+func (s *State) seek(i index, group string, offset int) string {
+	tree, prefix := s.indexTree(), new(keyBuffer).of(i, group, "")
+	return string(tree.KeyAt(tree.Rank(prefix) + offset)[len(prefix):])
+}
+
+// groups iterates over the groups that begin with a prefix, and their sizes. The keys in them must be numbers.
+func (s *State) groups(i index, prefix string) iter.Seq2[string, int] {
+	return func(yield func(string, int) bool) {
+		tree := s.indexTree()
+		for rank, end := tree.Rank(new(keyBuffer).of(i, prefix, "")), tree.Rank(new(keyBuffer).after(i, prefix)); rank < end; {
+			key := tree.KeyAt(rank)
+			group := string(key[1 : len(key)-len(number(Format))])
+			size := s.count(i, group)
+			if !yield(group, size) {
+				return
+			}
+			rank += size
 		}
 	}
 }
@@ -380,7 +319,7 @@ func (s *State) uuids(i index, group string) []uuid.UUID {
 	return ids
 }
 
-// page returns one page of a group of a ranked index, converted by get, and the total count. If
+// page returns one page of a group, converted by get, and the total count. If
 // match is not nil, page scans the entire group, and counts and returns only the matches.
 func page[T any](s *State, i index, group string, p Page, get func(value []byte) T, match func(*T) bool) ([]T, int) {
 	var found longList[T]
@@ -412,27 +351,4 @@ func single[T any](t T, p Page) []T {
 		return []T{}
 	}
 	return []T{t}
-}
-
-// counter names a sequence of IDs that are never reused.
-type counter string
-
-const (
-	counterFile        counter = "files"
-	counterTask        counter = "tasks"
-	counterAttachment  counter = "attachments"
-	counterChunkserver counter = "nodes"
-	counterToken       counter = "tokens"
-	counterDeletion    counter = "deletions"
-	counterPlacement   counter = "placement" // see PlacementVersion
-)
-
-// last returns the last allocated ID, or 0 if there is none.
-func (s *State) last(c counter) uint64 { return s.meta(string(c)) }
-
-// next allocates an ID.
-func (s *State) next(c counter) uint64 {
-	n := s.last(c) + 1
-	s.setMeta(string(c), n)
-	return n
 }

@@ -141,9 +141,10 @@ func TestRollbackLimitEndsWithThePurge(t *testing.T) {
 	s, v := b.State(), b.volume()
 	moving := v
 	moving.Move = new(Move)
-	s.add(span(wholeGroup, byCurrent, "", ""), 1)
+	current := indexEntry{index: byCurrent, key: number(uint64(1))}
+	s.addEntry(current)
 	withCurrentMember := s.mergeGaps(v, v.Lineage)
-	s.add(span(wholeGroup, byCurrent, "", ""), -1)
+	s.removeEntry(current)
 	if len(withCurrentMember) < maxRanges || len(s.mergeGaps(moving, v.Lineage)) < maxRanges {
 		t.Error("gaps were merged although their layers can come back")
 	}

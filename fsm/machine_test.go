@@ -6,8 +6,6 @@ import (
 	"strings"
 	"testing"
 
-	"go.etcd.io/bbolt"
-
 	"github.com/localsnap/localsnap/chunkserver/chunk"
 )
 
@@ -106,9 +104,9 @@ func TestInvalidProfiles(t *testing.T) {
 func TestJoinTokensAreLimited(t *testing.T) {
 	t.Parallel()
 	f := open(t)
-	if err := f.committed().Update(func(tx *bbolt.Tx) error {
+	if err := f.committed().update(func(s *State) error {
 		for i := range maxJoinTokens {
-			put(&State{tx: tx}, JoinToken{Hash: TokenHash{0, byte(i >> 8), byte(i)}, Profile: profile(fmt.Sprint("m", i)), Expires: 10})
+			put(s, JoinToken{Hash: TokenHash{0, byte(i >> 8), byte(i)}, Profile: profile(fmt.Sprint("m", i)), Expires: 10})
 		}
 		return nil
 	}); err != nil {

@@ -10,6 +10,7 @@ import (
 	"go.etcd.io/bbolt"
 
 	"github.com/localsnap/localsnap/chunkserver/bolt"
+	"github.com/localsnap/localsnap/fsm/internal/btree"
 )
 
 // The state is in memory, so a commit makes nothing durable. It only shows the changes to views, and it costs
@@ -37,6 +38,7 @@ type pending struct {
 	mu      sync.Mutex   // acquired after FSM.mu and FSM.applying
 	writer  *bolt.Writer // nil if no transaction is open
 	checked *transaction // of writer
+	tree    *btree.Tree  // the index with the changes of writer
 	last    uint64       // index of the last entry in the transaction
 }
 
@@ -74,7 +76,7 @@ func (f *FSM) Peek(fn func(*State) error) (err error) {
 	p.checked.reportTo(&f.viewAccesses)
 	defer p.checked.reportTo(&f.commandAccesses)
 	return p.writer.Do(func(tx *bbolt.Tx) error {
-		return fn(&State{tx: tx, checked: p.checked, receipts: f.receipts})
+		return fn(&State{tx: tx, tree: p.tree, checked: p.checked, receipts: f.receipts})
 	})
 }
 
@@ -106,7 +108,7 @@ func (f *FSM) finishApply() error {
 	}
 
 	p.checked.reportAccesses()
-	f.size.countChanges(p.checked)
+	f.size.countChanges(p.checked, p.tree)
 	last := p.last // once the transaction is owed, a reader can end it
 	p.owed.Store(true)
 	f.applied.Store(last)
@@ -118,6 +120,7 @@ func (f *FSM) commit() error {
 	err := f.change(func(s *State) error {
 		s.checked.writeBackCounters()
 		s.checked.reportAccesses()
+		f.db.index.publish(s.tx, s.tree)
 		return s.tx.Commit()
 	})
 	if err != nil {
@@ -125,7 +128,7 @@ func (f *FSM) commit() error {
 	}
 
 	f.applied.Store(f.pending.last)
-	f.size.countChanges(f.pending.checked)
+	f.size.countChanges(f.pending.checked, f.pending.tree)
 	f.size.countPages(f.db)
 	return f.pending.close()
 }
@@ -153,11 +156,11 @@ func (f *FSM) change(fn func(*State) error) (err error) {
 
 	err = p.writer.Do(func(tx *bbolt.Tx) error {
 		if p.checked == nil {
-			p.checked = newTransaction(tx)
+			p.checked, p.tree = newTransaction(tx), f.db.index.fork(tx)
 			p.checked.progress = &f.commandAccesses
 			p.checked.cacheCounters()
 		}
-		return fn(&State{tx: tx, checked: p.checked, receipts: f.receipts})
+		return fn(&State{tx: tx, tree: p.tree, checked: p.checked, receipts: f.receipts})
 	})
 	succeeded = err == nil
 	return err
@@ -180,7 +183,7 @@ func (p *pending) close() error {
 	}
 
 	err := p.writer.Close()
-	p.writer, p.checked = nil, nil
+	p.writer, p.checked, p.tree = nil, nil, nil
 	p.owed.Store(false) // last, because Apply may then go on without mu
 	return err
 }

@@ -149,13 +149,7 @@ func (s *State) addReceiptWeight(class receiptClass, owner string, weight int) {
 
 // receiptEntries iterates over the entries of the bucket that have a prefix. It removes the prefix from their keys.
 func (s *State) receiptEntries(prefix string) iter.Seq2[[]byte, []byte] {
-	return func(yield func(key, value []byte) bool) {
-		first, c := []byte(prefix), s.bucket(bucketReceipts).cursor()
-		key, value := c.Seek(first)
-		for bytes.HasPrefix(key, first) && yield(key[len(first):], value) {
-			key, value = c.Next()
-		}
-	}
+	return s.bucket(bucketReceipts).withPrefix([]byte(prefix))
 }
 
 // A receiptHolder is an owner with the weight of its receipts.

@@ -8,8 +8,6 @@ import (
 	"fmt"
 	"io"
 	"os"
-
-	"go.etcd.io/bbolt"
 )
 
 // ErrUnsealed means that the state file was not closed cleanly or has changed since. It may be
@@ -34,11 +32,11 @@ func seal(hash []byte) []byte { return append([]byte(sealMark), hash...) }
 // also vouch for corruption.
 func (db database) writeSealed(ctx context.Context, w io.Writer) error {
 	hash := sha256.New()
-	err := db.View(func(tx *bbolt.Tx) error {
-		if err := db.verify(ctx, tx); err != nil {
+	err := db.view(func(s *State) error {
+		if err := db.verify(ctx, s); err != nil {
 			return err
 		}
-		_, err := tx.WriteTo(io.MultiWriter(interruptible{ctx, w}, hash))
+		_, err := s.tx.WriteTo(io.MultiWriter(interruptible{ctx, w}, hash))
 		return err
 	})
 	if err != nil {

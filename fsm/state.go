@@ -6,6 +6,7 @@ import (
 	"go.etcd.io/bbolt"
 
 	"github.com/localsnap/localsnap/chunkserver/chunk"
+	"github.com/localsnap/localsnap/fsm/internal/btree"
 )
 
 // State is a consistent view of the metadata. Its methods are the queries, which are defined beside
@@ -14,7 +15,8 @@ import (
 type State struct {
 	tx       *bbolt.Tx
 	checked  *transaction  // wraps tx; see transaction
-	trial    *Trial        // used instead of tx if not nil
+	tree     *btree.Tree   // the index; nil while the state is being loaded
+	trial    *Trial        // used instead of tx and tree if not nil
 	decoded  *copysetCache // nil unless the State is a read-only view
 	receipts *receiptIndex // nil while the state is being loaded or checked
 	index    uint64        // log index of the command being applied

@@ -10,11 +10,12 @@ import (
 	"slices"
 )
 
-// Ranked indexes find the entry at an offset without scanning the entries before it. They work like
-// a deterministic skip list with counts. Some keys of a group are fences, and a fence of one level
-// is also a fence of all lower levels. A span starts at a fence, or at the start of the group, and
-// ends before the next fence of its level. The top level has one span, the entire group. A search
-// skips spans level by level and finally single entries, about 1<<fenceSpacing at each step.
+// Before format 18, the bucket counts lets older versions find the entry at an offset without scanning the entries
+// before it. This version only maintains it (see storedindex.go).
+//
+// A ranked index works like a deterministic skip list with counts. Some keys of a group are fences, and a fence
+// of one level is also a fence of all lower levels. A span starts at a fence, or at the start of the group, and
+// ends before the next fence of its level. The top level has one span, the entire group.
 //
 //	counts: u8 level | u8 index | group | first key -> u64 number of entries, if not 0
 //
@@ -27,7 +28,7 @@ const (
 	wholeGroup   = fenceLevels + 1
 )
 
-// ranked marks the indexes that support paging. The others count only entire groups.
+// ranked marks the indexes that have spans. The others count only entire groups.
 var ranked = [256]bool{
 	byName: true, byPossession: true, bySeq: true, byOwner: true, byVolume: true, byNumber: true, byUser: true, byDestination: true, byReserved: true,
 	bySchedule: true, byGroup: true, byLabel: true, byStage: true, byShare: true,
@@ -58,11 +59,6 @@ func (s *State) lowest(e indexEntry) int {
 func span(level int, i index, group, first string) []byte {
 	key := append(make([]byte, 0, 2+len(group)+len(first)), byte(level), byte(i))
 	return append(append(key, group...), first...)
-}
-
-// count returns the number of entries in a group.
-func (s *State) count(i index, group string) int {
-	return s.spanned(span(wholeGroup, i, group, ""))
 }
 
 // spanned returns the number of entries in a span.
@@ -177,11 +173,10 @@ func (s *State) recountSpans() {
 		if level != wholeGroup {
 			stored[string(span)] = int(fromNumber(n))
 		} else if s.isRanked(i) {
-			s.scan(i, group, "", func(key, _ []byte) bool {
+			for key := range s.storedEntries(i, group) {
 				e := indexEntry{index: i, group: group, key: string(key)}
 				entries[string(e.fullKey())] = e
-				return true
-			})
+			}
 		}
 		return nil
 	}))
@@ -249,36 +244,4 @@ func (s *State) spans(level int, i index, group, from string, fn func(first []by
 			return
 		}
 	}
-}
-
-// seek returns the key at an offset in a group. The offset must be in range. If the index is not ranked,
-// seek scans the entries before it.
-func (s *State) seek(i index, group string, offset int) (key string) {
-	for level := fenceLevels; level >= 0; level-- {
-		s.spans(level, i, group, key, func(first []byte, n int) bool {
-			if offset < n {
-				key = string(first)
-				return false
-			}
-			offset -= n
-			return true
-		})
-	}
-	return key
-}
-
-// rank returns how many entries of a ranked group come before a key.
-func (s *State) rank(i index, group, key string) (rank int) {
-	from, last := "", 0 // the last span that starts before key, and its count
-	for level := fenceLevels; level >= 0; level-- {
-		last = 0
-		s.spans(level, i, group, from, func(first []byte, n int) bool {
-			if string(first) >= key {
-				return false
-			}
-			rank, from, last = rank+last, string(first), n
-			return true
-		})
-	}
-	return rank + last
 }

@@ -8,7 +8,6 @@ import (
 	"testing"
 
 	"github.com/google/go-cmp/cmp"
-	"go.etcd.io/bbolt"
 )
 
 // ranks is a state in which entries of one index are added and removed, next to other groups.
@@ -24,8 +23,7 @@ func newRanks(t *testing.T) *ranks {
 // change gives or takes entries.
 func (r *ranks) change(t *testing.T, entries map[indexEntry]bool) {
 	t.Helper()
-	err := r.f.committed().Update(func(tx *bbolt.Tx) error {
-		s := &State{tx: tx}
+	err := r.f.committed().update(func(s *State) error {
 		for e, there := range entries {
 			if r.groups[e.group] == nil {
 				r.groups[e.group] = map[string]bool{}
@@ -60,6 +58,9 @@ func (r *ranks) check(t *testing.T, step int) {
 				if got := s.seek(byUser, group, i); got != want {
 					t.Fatalf("entry %d of %q is %q, want %q", i, group, got, want)
 				}
+				if got := s.rank(byUser, group, want); got != i {
+					t.Fatalf("%q has the rank %d in %q, want %d", want, got, group, i)
+				}
 			}
 		}
 		return nil
@@ -84,7 +85,7 @@ func TestEveryOffsetIsFound(t *testing.T) {
 	t.Parallel()
 	seed := testSeed(t)
 	rng := rand.New(rand.NewPCG(seed, 1))
-	groups := []string{text("a"), text("ab"), text("\xff")}
+	groups := []string{text("a"), text("ab"), text("\xff"), "\xff\xff"}
 	r := newRanks(t)
 	initial := r.counts()
 	for range 12 {

@@ -3,6 +3,7 @@ package fsm
 import (
 	"bytes"
 	"encoding/binary"
+	"iter"
 	"slices"
 )
 
@@ -34,10 +35,17 @@ func (t table) Get(key []byte) (value []byte) {
 
 func isStorable(key []byte) bool { return len(key) > 0 && len(key) <= maxKeyLen }
 
-// Put refuses a key that bbolt cannot store. A command may have built it from a text that it has not checked.
-func (t table) Put(key, value []byte) error {
+// checkKey refuses a key that bbolt cannot store. A command may have built it from a text that it has not checked.
+func checkKey(key []byte) error {
 	if !isStorable(key) {
 		return refuse(InvalidArgument, "a name in the request is empty or too long: it gives a key of %d bytes, and the limit is %d", len(key), maxKeyLen)
+	}
+	return nil
+}
+
+func (t table) Put(key, value []byte) error {
+	if err := checkKey(key); err != nil {
+		return err
 	}
 
 	if t.memory == nil {
@@ -77,6 +85,17 @@ func (t table) forEach(fn func(key, value []byte) error) error {
 		}
 	}
 	return nil
+}
+
+// withPrefix iterates over the records whose keys have a prefix. It removes the prefix from their keys.
+func (t table) withPrefix(prefix []byte) iter.Seq2[[]byte, []byte] {
+	return func(yield func(key, value []byte) bool) {
+		c := t.cursor()
+		key, value := c.Seek(prefix)
+		for key != nil && bytes.HasPrefix(key, prefix) && yield(key[len(prefix):], value) {
+			key, value = c.Next()
+		}
+	}
 }
 
 func (t table) cursor() *cursor {

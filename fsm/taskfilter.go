@@ -86,16 +86,15 @@ func (s *State) stageGroups(f TaskFilter) (i index, groups []string, total int) 
 		}
 	}
 
-	s.spans(wholeGroup, i, names, "", func(rest []byte, n int) bool {
-		kind, status := TaskType(rest[len(rest)-2]), TaskStatus(rest[len(rest)-1])
+	for group, size := range s.groups(i, names) {
+		kind, status := TaskType(group[len(group)-2]), TaskStatus(group[len(group)-1])
 		typeMatches := f.Type == nil || *f.Type == kind
 		statusMatches := f.Status == nil || *f.Status == status
 		if typeMatches && statusMatches {
-			groups = append(groups, names+string(rest))
-			total += n
+			groups = append(groups, group)
+			total += size
 		}
-		return true
-	})
+	}
 	return i, groups, total
 }
 

@@ -8,7 +8,6 @@ import (
 
 	"github.com/google/go-cmp/cmp"
 	"github.com/google/uuid"
-	"go.etcd.io/bbolt"
 
 	"github.com/localsnap/localsnap/integration/testkit/testseed"
 )
@@ -116,8 +115,9 @@ func TestInterruptedUpgrade(t *testing.T) {
 		interrupted.Apply(log)
 		undisturbed.Apply(log)
 		crash := errors.New("crash before the commit")
-		err := interrupted.committed().Update(func(tx *bbolt.Tx) error {
-			if _, err := (Upgrade{Format: Format}).apply(&State{tx: tx, index: interrupted.Applied() + 1}); err != nil {
+		err := interrupted.committed().update(func(s *State) error {
+			s.index = interrupted.Applied() + 1
+			if _, err := (Upgrade{Format: Format}).apply(s); err != nil {
 				return err
 			}
 			return crash

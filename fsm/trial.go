@@ -1,38 +1,51 @@
 package fsm
 
+import (
+	"slices"
+
+	"github.com/localsnap/localsnap/fsm/internal/btree"
+)
+
 // A Trial is an in-memory state for simulations, initially that of a new cluster. It is not safe
 // for concurrent use.
 type Trial struct {
-	tables              map[string]*memory
-	meta, index, counts *memory // the most used of tables
-	view                State
-	applied             uint64
-	undo                undoLog
+	tables  map[string]*memory
+	meta    *memory // the most used of tables
+	tree    *btree.Tree
+	format  uint64
+	view    State
+	applied uint64
+	undo    undoLog
 }
 
 // NewTrial returns a Trial with the initial state.
 func NewTrial() *Trial {
 	t := &Trial{tables: make(map[string]*memory)}
-	for _, name := range bucketsOf(Format) {
+	for _, name := range slices.Concat(bucketsOf(Format), storedIndexBuckets) {
 		t.tables[name] = &memory{name: name, undo: &t.undo}
 	}
-	t.meta, t.index, t.counts = t.tables[bucketMeta], t.tables[bucketIndex], t.tables[bucketCounts]
+	t.meta = t.tables[bucketMeta]
 	t.view.trial = t
-	t.State().bootstrap()
-	t.view.receipts = t.view.indexReceipts()
+	t.Undo()
 	return t
 }
 
 func (t *Trial) table(name string) *memory {
-	switch name {
-	case bucketMeta:
+	if name == bucketMeta {
 		return t.meta
-	case bucketIndex:
-		return t.index
-	case bucketCounts:
-		return t.counts
 	}
 	return t.tables[name]
+}
+
+func (t *Trial) setFormat(format uint64) {
+	t.format = format
+	t.view.setMeta(string(keyFormat), format)
+
+	if format >= derivedIndexFormat {
+		for _, name := range storedIndexBuckets {
+			t.tables[name].entries = nil
+		}
+	}
 }
 
 // Apply executes a command like [FSM.Admit] followed by [FSM.Apply].
@@ -59,7 +72,7 @@ func (t *Trial) Undo() {
 		clear(l.entries)
 		l.entries = l.entries[:0]
 	}
-	t.applied = 0
+	t.applied, t.tree = 0, btree.New()
 	t.State().bootstrap()
 	t.view.receipts = t.view.indexReceipts()
 }

@@ -2,7 +2,7 @@ package fsm
 
 import "slices"
 
-// An undoLog has the records that the running command has replaced or deleted, and the keys that it has added.
+// An undoLog has the records and index entries that the running command has replaced or deleted, and the keys that it has added.
 // The tables read each old value anyway, so an entry costs no search and no copy.
 type undoLog struct {
 	earlier []earlierRecord // oldest first
@@ -11,7 +11,7 @@ type undoLog struct {
 
 // An earlierRecord is a record before a change. It has no value in either form if the key was new.
 type earlierRecord struct {
-	table table
+	table table // zero for an entry of the index tree
 	key   []byte
 	forms
 }
@@ -56,12 +56,20 @@ func (l *undoLog) add(earlier earlierRecord) {
 	}
 }
 
+// addEntry records a change of the index tree. old is nil if the key was new.
+func (l *undoLog) addEntry(key, old []byte) { l.add(earlierRecord{key: key, forms: forms{value: old}}) }
+
 // undoTo reverts the changes since a mark, newest first. It writes through the tables, so their sums, sizes and
 // cached counters follow.
 func (s *State) undoTo(mark int) {
 	log := s.undoLog()
 	for _, r := range slices.Backward(log.earlier[mark:]) { // each write below appends to the log, past this range
 		existed := r.value != nil || r.decoded != nil
+		if r.table == (table{}) {
+			s.restoreEntry(r.key, r.value)
+			continue
+		}
+
 		switch {
 		case !existed:
 			must(r.table.Delete(r.key))
@@ -76,4 +84,13 @@ func (s *State) undoTo(mark int) {
 		}
 	}
 	log.earlier = slices.Delete(log.earlier, mark, len(log.earlier))
+}
+
+// restoreEntry gives an entry of the index tree its old value, or deletes it if that is nil.
+func (s *State) restoreEntry(key, old []byte) {
+	if old == nil {
+		s.indexTree().Delete(key)
+		return
+	}
+	s.indexTree().Put(key, old)
 }

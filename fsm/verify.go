@@ -6,12 +6,10 @@ import (
 	"fmt"
 	"slices"
 
-	"go.etcd.io/bbolt"
-
 	"github.com/localsnap/localsnap/chunkserver/chunk"
 )
 
-// verify reads every record, and panics with chunk.ErrDamaged if one is corrupt. From format 11 on, it also finds
+// verify reads every record and index entry, and panics with chunk.ErrDamaged if one is corrupt. From format 11 on, it also finds
 // records that are lost or outdated.
 //
 // Unlike [FSM.Check], it ignores the invariants. A bug violates those on all servers alike, so all would stop, and a
@@ -20,6 +18,9 @@ func (s *State) verify() {
 	s.verifyBuckets()
 	if s.Format() < checksumFormat {
 		s.verifyWithoutChecksums()
+	}
+	if s.tree != nil {
+		s.walkIndex(func(_, _ []byte) {})
 	}
 }
 
@@ -57,10 +58,9 @@ func (s *State) verifyWithoutChecksums() {
 	verifyKeys[Chunkserver](s)
 	verifyKeys[pool](s)
 	verifyKeys[copyset](s)
-	s.scan(bySeq, "", "", func(_, id []byte) bool {
+	for _, id := range s.storedEntries(bySeq, "") {
 		indexed[Snapshot](s, id)
-		return true
-	})
+	}
 }
 
 // verifyKeys verifies that each record of a type can be decoded, and is stored under its own key.
@@ -84,8 +84,8 @@ func (f *FSM) recoverDamage(err *error) {
 		return
 	}
 
-	found := f.db.View(func(tx *bbolt.Tx) error {
-		c := checker{State: &State{tx: tx}}
+	found := f.db.view(func(s *State) error {
+		c := checker{State: s}
 		c.verify()
 		if c.Format() < checksumFormat {
 			c.run(c.invariants)

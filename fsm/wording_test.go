@@ -6,16 +6,13 @@ import (
 	"strings"
 	"testing"
 	"unicode/utf8"
-
-	"go.etcd.io/bbolt"
 )
 
 // reword replaces a text in all records of f, as if a version with another wording had written them.
 func reword(t *testing.T, f *FSM, old, replacement string) {
 	t.Helper()
 	found := false
-	must(f.committed().Update(func(tx *bbolt.Tx) error {
-		s := &State{tx: tx}
+	must(f.committed().update(func(s *State) error {
 		for name, value := range contents(s) {
 			bucket, key, _ := strings.Cut(name, " ")
 			if strings.Contains(value, old) {

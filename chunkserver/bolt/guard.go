@@ -206,6 +206,14 @@ func (g *Guard) checkPath(root uint64, key []byte, neighbors bool) leafRange {
 // Bucket checks the pages that bbolt reads to open a bucket.
 func (g *Guard) Bucket(name string) { g.tree(name) }
 
+// WholeBucket checks all pages of a bucket, which bbolt reads to delete it.
+func (g *Guard) WholeBucket(name string) {
+	root := g.tree(name).root
+	for key := []byte{}; root != 0 && key != nil; {
+		key = g.descend(root, key, false, false, false).to
+	}
+}
+
 // Buckets checks the pages that list the buckets, and returns their names.
 func (g *Guard) Buckets() (names []string) {
 	for key := []byte{}; key != nil; {

@@ -15,7 +15,7 @@ const MaxStateLimit = 8 << 30
 // StateSize returns the size of this server's state, the limit of that size, and the memory that the state takes, in bytes.
 func (c *Coordinator) StateSize() (used, limit, memory uint64) {
 	size := c.node.StateSize()
-	return limitedSize(size), c.cfg.StateLimit, size.Pages
+	return limitedSize(size), c.cfg.StateLimit, size.Memory()
 }
 
 // limitedSize returns the size to which the limit applies. That is the size of the records, so each deletion lowers
