@@ -108,6 +108,7 @@ func (c *chunkserverServe) Run(ctx context.Context) (err error) {
 	if s.Identity, err = c.identity(identity.Chunkserver, c.Listen.Host, s.Log); err != nil {
 		return err
 	}
+	raiseTimerSlack()
 	defer guardMemory(ctx, s.Log)()
 	var ready atomic.Bool // a store is created only in an empty directory
 	defer rememberHostsOnce(ready.Load, c.Data, c.Servers, s.Log)()

@@ -54,6 +54,7 @@ func (c *devCmd) Run(ctx context.Context) error {
 	began := time.Now()
 	d := c.role()
 	d.Log = newLog(os.Stderr, c.LogLevel)
+	raiseTimerSlack()
 	defer guardMemory(ctx, d.Log)()
 	d.Ready = func() { fmt.Print(banner(time.Since(began), ownCommand(os.Args[0]), d.Present(), d.NBDPort, d.Socket)) }
 	fmt.Printf("localsnap %s is starting, with its data under %s\n", version, c.Data)

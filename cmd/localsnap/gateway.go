@@ -82,6 +82,7 @@ func (c *gatewayCmd) Run(ctx context.Context) (err error) {
 		return err
 	}
 	return c.inTurn(ctx, handover.Process{Name: "gateway", Socket: c.NbdSocket, Log: g.Log}, func(ctx context.Context) error {
+		raiseTimerSlack()
 		defer guardMemory(ctx, g.Log)()
 		defer rememberHosts(c.Data, c.Servers, g.Log)()
 		g.Ready = func() { notifyReady(ctx, g.Log) }

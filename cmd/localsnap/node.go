@@ -204,6 +204,9 @@ func (c *nodeServe) run(ctx context.Context, serve func(*role.Node) error) (err 
 			return err
 		}
 	}
+	if c.has(identity.Chunkserver) || c.has(identity.Gateway) {
+		raiseTimerSlack()
+	}
 	defer guardMemory(ctx, n.Log)()
 	defer rememberHosts(n.Dir, c.Servers, n.Log)()
 	return choose(serve(n), c.gateway().NBD, "--nbd-port", "--port or --metrics")
