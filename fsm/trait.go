@@ -53,8 +53,13 @@ func LeavesWork(c Command) bool { return !has(withoutKey(c), leavesNoWork) }
 
 // Long reports whether the entry's command reads the entire state.
 func (e LogEntry) Long() bool {
-	known := len(e.Data) > 0 && int(e.Data[0]) < len(commands)
-	return known && commands[e.Data[0]].traits&scansAll != 0
+	header := e.Data
+	if isBinary(header) {
+		header = header[1:]
+	}
+
+	known := len(header) > 0 && int(header[0]) < len(commands)
+	return known && commands[header[0]].traits&scansAll != 0
 }
 
 // NeedsIDs reports whether c must wait until restored metadata knows which IDs are unused. See [State.Settled].

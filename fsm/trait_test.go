@@ -28,3 +28,15 @@ func TestTraitsHaveTheirFields(t *testing.T) {
 		}
 	}
 }
+
+// A member that took a long command for a stalled one would stop, and so would all others.
+func TestLongEntriesInEachEncoding(t *testing.T) {
+	t.Parallel()
+	for _, format := range []uint64{binaryFormat - 1, binaryFormat} {
+		for _, row := range commands[1:] {
+			if got := (LogEntry{Data: Encode(row.command, format)}).Long(); got != has(row.command, scansAll) {
+				t.Errorf("%T is long in format %d: %t", row.command, format, got)
+			}
+		}
+	}
+}
