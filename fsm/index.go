@@ -217,7 +217,13 @@ func (s *State) addEntry(e indexEntry) {
 		s.countIn(e)
 	}
 
-	s.undoLog().addEntry(key, s.indexTree().Put(key, []byte(e.value)))
+	replaced := s.indexTree().Put(key, []byte(e.value))
+	s.undoLog().addEntry(key, replaced)
+
+	// A server that derives the index could keep the other record's entry, and would then differ from this one.
+	if replaced != nil && !s.storesIndex() {
+		must(refuse(BadStatus, "the change would give two records the same entry in index %q, which is a bug in localsnap: report it", rune(e.index)))
+	}
 }
 
 func (s *State) removeEntry(e indexEntry) {

@@ -56,7 +56,7 @@ func (s *State) eachEntry(add func(indexEntry), misplaced func(table string, key
 }
 
 // deriveIndex builds the index of a state that has just been loaded. It ignores a misplaced record, and two records with
-// the same entry. Only a bug causes those, on all servers alike, so none could start. [FSM.Check] reports them.
+// the same entry. Only a bug of an older format causes those, on all servers alike, so none could start. [FSM.Check] reports them.
 func (db database) deriveIndex() error {
 	return db.view(func(s *State) error {
 		var builder btree.Builder

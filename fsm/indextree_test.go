@@ -157,3 +157,22 @@ func TestUpgradeChecksTheDroppedPages(t *testing.T) {
 
 	expectDamage(t, "Upgrade", applyAll(v.FSM, Upgrade{Format: Format})[0].Err)
 }
+
+func TestTwoRecordsCannotShareAnEntry(t *testing.T) {
+	t.Parallel()
+	v := newVictim(t, Format)
+	before := digestOf(v.FSM)
+	v.check(v.update(func(s *State) {
+		err := s.atomically(func() error {
+			put(s, Directory{ID: 1000, Path: "/v07", User: "bob"})
+			return nil
+		})
+		if kind(t, err) != BadStatus {
+			t.Errorf("a directory has taken the name of a volume: %v", err)
+		}
+	}))
+
+	if digestOf(v.FSM) != before {
+		t.Error("the refusal has changed the state")
+	}
+}
