@@ -44,7 +44,7 @@ func checkMetadataMemory(e *examination) {
 	e.add(Finding{
 		Key: key("metadata-memory", ""), Severity: Warning, Title: title,
 		What:    fmt.Sprintf("%s on %s: two copies of it take %s", title, firstFew(short), bytesize.About(needed)),
-		Why:     "A server holds a second copy while it verifies a Raft snapshot or makes a backup. If it runs out of memory then, the kernel kills it.",
+		Why:     "A server holds a second copy while it installs or verifies a Raft snapshot, or makes a backup. If it runs out of memory then, the kernel kills it.",
 		Actions: steps(hand("give these machines more memory, or " + freeRecords)),
 	})
 }

@@ -20,10 +20,10 @@ func (c *Coordinator) StateSize() (used, limit, memory uint64) {
 
 // limitedSize returns the size to which the limit applies. That is the size of the records, so each deletion lowers
 // it. But scattered deletions leave pages partly empty, and the limit must bound the memory too. So the size is at
-// least half of the pages. Receipts count in neither figure.
+// least half of the memory. Receipts count in neither figure.
 func limitedSize(size fsm.StateSize) uint64 {
-	halfOfPages := size.Pages / 2
-	return max(size.Records, halfOfPages-min(halfOfPages, size.Receipts))
+	halfOfMemory := size.Memory() / 2
+	return max(size.Records, halfOfMemory-min(halfOfMemory, size.Receipts))
 }
 
 // isFull reports whether the state has reached its limit. Only the leader decides that, because the size of the state
