@@ -30,6 +30,7 @@ func main() {
 	job.Main()
 	becomeFlusher(os.Args)
 	takeTokenVariable()
+	ownsProcess = true
 	os.Exit(execute(interruptible(), os.Args[1:], os.Stdout, os.Stderr))
 }
 

@@ -12,9 +12,16 @@ import (
 // about a sixth of a busy node's CPU time.
 const timerSlack = time.Millisecond
 
+// ownsProcess is set by main. A test runs commands in its own process, beside other tests that have drives open.
+var ownsProcess bool
+
 // raiseTimerSlack sets the slack of all threads, and later threads inherit it. The process must not have opened a
 // drive yet: the call stops all goroutines and waits for each thread, which might be waiting for that drive.
 func raiseTimerSlack() {
+	if !ownsProcess {
+		return
+	}
+
 	// A build with cgo gets ENOTSUP. The role works without the slack.
 	_, _, _ = syscall.AllThreadsSyscall(unix.SYS_PRCTL, unix.PR_SET_TIMERSLACK, uintptr(timerSlack), 0)
 }
