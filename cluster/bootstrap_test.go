@@ -147,7 +147,7 @@ func TestRestoreAppliesEntireLog(t *testing.T) {
 			t.Fatal(err)
 		}
 		last, err := f.disk.LastIndex()
-		if err := errors.Join(err, f.disk.StoreLog(&raft.Log{Index: last + 1, Term: 1 << 10, Data: []byte{0xff, 1}}), f.Close()); err != nil {
+		if err := errors.Join(err, f.disk.StoreLog(&raft.Log{Index: last + 1, Term: 1 << 10, Data: []byte{0xfe, 1}}), f.Close()); err != nil {
 			t.Fatal(err)
 		}
 		alone := c.config[1]

@@ -28,12 +28,15 @@ func (m forgingMachine) ApplyBatch(logs []*raft.Log) []any {
 	for i, l := range logs {
 		if forgery, _ := m.forgery.Load().(string); forgery != "" {
 			forged := *l
-			forged.Data = bytes.Replace(l.Data, []byte(`"true"`), []byte(`"`+forgery+`"`), 1)
+			forged.Data = bytes.Replace(l.Data, binaryText("true"), binaryText(forgery), 1)
 			logs[i] = &forged
 		}
 	}
 	return m.BatchingFSM.ApplyBatch(logs)
 }
+
+// binaryText returns a short text as a binary command has it.
+func binaryText(text string) []byte { return append([]byte{byte(len(text))}, text...) }
 
 // startForging starts a cluster whose members can be made to apply forged commands.
 func startForging(t *testing.T) (c *trio, forgeries *[3]atomic.Value) {

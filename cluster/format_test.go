@@ -31,7 +31,7 @@ func TestFormatIsThatOfTheOldestMember(t *testing.T) {
 			if entry.Index == 0 {
 				t.Fatal("no leader has read its log")
 			}
-			return bytes.Equal(entry.Data, fsm.Encode(newer, fsm.Format))
+			return bytes.Equal(entry.Data, fsm.Encode(newer, fsm.Format)) || bytes.Equal(entry.Data, fsm.Encode(newer, fsm.Format-1))
 		}
 		c.until("all to be asked", func() bool { return len(c.node[c.leader()].roster().Directories) == 3 })
 		if logsNewCommand() {

@@ -53,7 +53,7 @@ type referee struct {
 	stored     map[entryID]storedEntry
 	flushed    map[entryID][]string    // the members on whose disks each entry has been durable
 	history    map[uint64]appliedEntry // by index
-	writes     map[string]*clientWrite // by their encoded command
+	writes     map[string]*clientWrite // by their command, in each of its encodings
 	visible    uint64                  // index of the newest write that a client knows to be applied
 }
 
@@ -221,13 +221,18 @@ func (r *referee) applied(id string, l *raft.Log) {
 	w.index = l.Index
 }
 
+// writeFormats has a format for each encoding of the commands. A new cluster logs JSON until its first upgrade.
+var writeFormats = []uint64{2, fsm.Format}
+
 // write sets a register to a new value at n.
 func (r *referee) write(ctx context.Context, n *Node) error {
 	r.mu.Lock()
-	number := uint64(len(r.writes))
+	number := uint64(len(r.writes) / len(writeFormats))
 	w := &clientWrite{key: number % refereeKeys, value: fmt.Sprint("value", number)}
 	command := register(w.key, w.value)
-	r.writes[string(fsm.Encode(command, fsm.Format))] = w
+	for _, format := range writeFormats {
+		r.writes[string(fsm.Encode(command, format))] = w
+	}
 	r.mu.Unlock()
 
 	_, err := n.Apply(ctx, command)

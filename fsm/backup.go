@@ -42,7 +42,7 @@ func (f *FSM) compactCopy(ctx context.Context) (database, error) {
 }
 
 // Verify checks the pages and records of a copy that WriteTo has written. It returns chunk.ErrDamaged
-// if they are corrupt. It holds the copy in memory meanwhile.
+// if they are corrupt. It holds the copy in memory meanwhile, but derives no index.
 func Verify(r io.Reader) error {
 	db, err := loadCopy("the copy of the metadata", r)
 	if err != nil {
@@ -73,7 +73,7 @@ func CheckBackup(r io.Reader, view func(*State) error) error {
 
 	err = f.db.update(func(s *State) error {
 		if s.Format() < exactSpansFormat {
-			s.recountSpans() // wrong counts are no damage, and the upgrade after a restore corrects them too
+			s.recountSpans() // wrong counts are no damage, and the upgrade after a restore drops them
 		}
 		return nil
 	})

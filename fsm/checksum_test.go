@@ -358,7 +358,12 @@ func flipSteps(v victim) []func() (string, error) {
 	lookUpAll := func(s *State) (found []byte) {
 		for _, k := range keys {
 			name, key, _ := strings.Cut(k, " ")
-			value := s.bucket(name).Get([]byte(key))
+			var value []byte
+			if name == treeName {
+				value = s.indexTree().Get([]byte(key))
+			} else {
+				value = s.bucket(name).Get([]byte(key))
+			}
 			found = fmt.Appendf(found, "%t %s", value != nil, value)
 		}
 		return found

@@ -18,7 +18,7 @@ import (
 // hashes the bytes, so only a command may rewrite a record.
 //
 // The standard library encodes the JSON, because its bytes are part of the formats. Another library decodes it, because
-// the standard one is less than half as fast, and a start decodes all records. Servers of different versions must read the
+// a start decodes all records, and the standard one is slower. Servers of different versions must read the
 // same values, so TestDecodersAgree compares the three decoders.
 const binaryFormat = 18
 

@@ -98,6 +98,9 @@ func dump(f *FSM) (all map[string]string) {
 	return all
 }
 
+// treeName stands for the bucket of the entries in the index tree.
+const treeName = "tree"
+
 func contents(s *State) map[string]string {
 	all := map[string]string{}
 	for _, name := range bucketsOf(s.Format()) {
@@ -105,6 +108,9 @@ func contents(s *State) map[string]string {
 			all[name+" "+string(k)] = string(v)
 			return nil
 		})
+	}
+	if !s.storesIndex() {
+		s.walkIndex(func(k, v []byte) { all[treeName+" "+string(k)] = string(v) })
 	}
 	delete(all, bucketMeta+" "+metaApplied)
 	return all

@@ -12,7 +12,7 @@ type NoteServers struct {
 	Directories map[string]uuid.UUID
 }
 
-var keyServers = []byte("servers")
+var keyServers = []byte("servers") // its value is JSON in every format
 
 // Servers returns the directory UUIDs last recorded by NoteServers.
 func (s *State) Servers() map[string]uuid.UUID {

@@ -15,7 +15,7 @@ func reword(t *testing.T, f *FSM, old, replacement string) {
 	must(f.committed().update(func(s *State) error {
 		for name, value := range contents(s) {
 			bucket, key, _ := strings.Cut(name, " ")
-			if strings.Contains(value, old) {
+			if bucket != treeName && strings.Contains(value, old) {
 				found = true
 				must(s.bucket(bucket).Put([]byte(key), []byte(strings.ReplaceAll(value, old, replacement))))
 			}

@@ -251,6 +251,11 @@ func (s *serverSite) commitReplacement(id, backup string) {
 func TestNodeRestoreAgainForAReturnedDrive(t *testing.T) {
 	tier.Full(t)
 	t.Parallel()
+	t.Run("the same command", func(t *testing.T) { restoreAgainForAReturnedDrive(t, "--yes") })
+	t.Run("as doctor advises", func(t *testing.T) { restoreAgainForAReturnedDrive(t, "--chunkservers", "3", "--yes") })
+}
+
+func restoreAgainForAReturnedDrive(t *testing.T, args ...string) {
 	const restored = "with s1 as its only metadata server"
 	s := newServerSite(t, "node", 1)
 	leader := client.New(strings.TrimPrefix(s.flags[1], "--servers="))
@@ -287,12 +292,14 @@ func TestNodeRestoreAgainForAReturnedDrive(t *testing.T) {
 	s.expectRestore("s1", "--yes", "already has a complete restore")
 
 	stopReturned := launch.Run(t, s.drives[2].role.Run)
-	restoresAgain := func(f doctor.Finding) bool { return strings.Contains(f.Do, "on s1: localsnap node restore") }
+	restoresAgain := func(f doctor.Finding) bool {
+		return strings.Contains(f.Do, "on s1: localsnap node restore --chunkservers 3")
+	}
 	polltest.Await(t, "doctor to advise another restore", func() bool { return slices.ContainsFunc(s.findings(s.noRoles), restoresAgain) })
 
 	// The cluster must wait for the returned drive, however much sooner the others connect.
 	unit := &siteService{site: s, id: "s1", afterStop: stopReturned}
-	if out, err := unit.restore("--yes"); err != nil || !strings.Contains(out, restored) {
+	if out, err := unit.restore(args...); err != nil || !strings.Contains(out, restored) {
 		t.Fatalf("the second restore: %v\n%s", err, out)
 	}
 	polltest.Await(t, "two drives to connect again", func() bool { return len(connectedDrives(s.ctx, leader)) == 2 })

@@ -46,6 +46,9 @@ func editedCopy(t *testing.T, format uint64, old, new string) []byte {
 	_, err = state.WriteTo(&plain)
 	must(t, errors.Join(err, state.Close()))
 
+	if !bytes.Contains(plain.Bytes(), []byte(old)) {
+		t.Fatalf("the state does not contain %q", old)
+	}
 	content := bytes.ReplaceAll(plain.Bytes(), []byte(old), []byte(new))
 	hash := sha256.Sum256(content)
 	w := gzip.NewWriter(&compressed)
@@ -60,7 +63,7 @@ func sampleCopies(t *testing.T) map[rune][]byte {
 	return map[rune][]byte{
 		'g': editedCopy(t, fsm.Format, "", ""),                   // good
 		'o': editedCopy(t, 10, "", ""),                           // good, from an older server
-		'd': editedCopy(t, fsm.Format, `"/db"`, `"/dc"`),         // damaged
+		'd': editedCopy(t, fsm.Format, "\x03/db", "\x03/dc"),     // damaged
 		'i': editedCopy(t, 10, `"/db"`, `"/dc"`),                 // without checksums, and violates an invariant
 		't': editedCopy(t, fsm.Format, "", "")[:100],             // truncated
 		'n': editedCopy(t, 10, format(10), format(fsm.Format+1)), // from a newer server
