@@ -58,14 +58,17 @@ func (s *settings) measureLargeState(ctx context.Context) (err error) {
 	}
 
 	for _, step := range c.steps() {
-		if err := c.measureStep(ctx, step); err != nil {
-			return fmt.Errorf("%s: %w", step.name, err)
+		if failure := c.measureStep(ctx, step); failure != nil {
+			err = errors.Join(err, fmt.Errorf("%s: %w", step.name, failure))
+		}
+		if isBroken := err != nil && c.checkRunning() != nil; isBroken || ctx.Err() != nil {
+			break
 		}
 	}
-	return nil
+	return err
 }
 
-// measureStep runs a step, and adds its row to the table.
+// measureStep runs a step, and adds its row to the table, even if it fails.
 func (c *largeCluster) measureStep(ctx context.Context, s step) error {
 	ctx, cancel := context.WithTimeout(ctx, stepTimeout)
 	defer cancel()
@@ -88,8 +91,8 @@ func (c *largeCluster) measureStep(ctx context.Context, s step) error {
 	began := time.Now()
 	remark, err := s.run(ctx)
 	took := time.Since(began)
-	if err := errors.Join(err, bystander.Stop()); err != nil {
-		return err
+	if err = errors.Join(err, bystander.Stop()); err != nil {
+		remark = "FAILED"
 	}
 
 	cpu := "" // unknown if the step has ended the leader
@@ -98,7 +101,7 @@ func (c *largeCluster) measureStep(ctx context.Context, s step) error {
 	}
 	lost := c.countLostLeaders() - lostBefore
 	c.table = append(c.table, []string{s.name, seconds(took), cpu, fmt.Sprint(longest.Milliseconds()), fmt.Sprint(failed), fmt.Sprint(lost), remark})
-	return nil
+	return err
 }
 
 func seconds(d time.Duration) string { return fmt.Sprintf("%.2f", d.Seconds()) }
