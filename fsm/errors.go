@@ -1,6 +1,10 @@
 package fsm
 
-import "fmt"
+import (
+	"fmt"
+
+	"github.com/localsnap/localsnap/chunkserver/chunk"
+)
 
 // Kind classifies why a command or query was rejected. Kinds are results of replicated commands, so
 // new ones are appended and none is renumbered.
@@ -73,6 +77,8 @@ type Error struct {
 
 	replaced string // the path, if the command expected another volume there
 	mustWait bool   // see MustWait
+
+	unverified chunk.VolumeID // see UnverifiedVolume
 }
 
 func (e *Error) Error() string { return e.Detail }

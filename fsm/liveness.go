@@ -1,6 +1,7 @@
 package fsm
 
 import (
+	"errors"
 	"slices"
 	"sort"
 
@@ -90,10 +91,19 @@ func (s *State) noteRewind(v *Volume) {
 
 // checkVerified returns an error until the liveness records of v have been read.
 func (v Volume) checkVerified() error {
-	if v.Unverified {
-		return refuse(Unverified, "the metadata was restored, and the drives have not yet confirmed the content of %s", v.Path)
+	if !v.Unverified {
+		return nil
 	}
-	return nil
+	return &Error{Kind: Unverified, Detail: "the metadata was restored, and the drives have not yet confirmed the content of " + v.Path, unverified: v.ID}
+}
+
+// UnverifiedVolume returns the volume that has caused err, if that is a refusal of the kind Unverified.
+func UnverifiedVolume(err error) (id chunk.VolumeID, isUnverified bool) {
+	refusal, refused := errors.AsType[*Error](err)
+	if !refused {
+		return 0, false
+	}
+	return refusal.unverified, refusal.Kind == Unverified
 }
 
 // CountUnverified returns the number of unverified volumes.
@@ -130,8 +140,26 @@ func (s *State) Unverified(copysets chunk.CopysetRange) (volumes []chunk.VolumeI
 	return volumes
 }
 
+// UnverifiedChain returns the volumes that a VerifyVolumes needs to verify one volume before its turn: the unverified ones
+// from which it descends, oldest first, and then the volume itself. It returns nil unless they all are in a range of copysets.
+func (s *State) UnverifiedChain(id chunk.VolumeID, copysets chunk.CopysetRange) (chain []chunk.VolumeID) {
+	for v, _ := s.VolumeByID(id); v.Unverified; v = s.volume(s.snapshot(v.Parent).Volume) {
+		if s.RangeOf(v) != copysets {
+			return nil
+		}
+
+		chain = append(chain, v.ID)
+		if v.Parent == uuid.Nil {
+			break
+		}
+	}
+
+	slices.Reverse(chain)
+	return chain
+}
+
 // VerifyVolumes compares unverified volumes with their liveness records, and marks the content that is gone. Records has
-// one record for each volume of [State.Unverified], in that order, even if the record is empty.
+// one record for each volume of [State.Unverified] or [State.UnverifiedChain], in that order, even if the record is empty.
 type VerifyVolumes struct {
 	Records []chunk.Liveness
 }

@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"slices"
 	"sync"
 	"time"
 
@@ -99,8 +100,9 @@ func (m *chunkJobs) verifyRange(ctx context.Context, r chunk.CopysetRange) error
 
 	for {
 		var command fsm.VerifyVolumes
+		wanted := m.awaitedVolumes.take()
 		err := m.node.ReadLocal(func(state *fsm.State) error {
-			for _, id := range state.Unverified(r) {
+			for _, id := range nextToVerify(state, r, wanted) {
 				command.Records = append(command.Records, records.Of(id))
 			}
 			return nil
@@ -114,6 +116,44 @@ func (m *chunkJobs) verifyRange(ctx context.Context, r chunk.CopysetRange) error
 		}
 		m.wakeSoon()
 	}
+}
+
+// nextToVerify returns the volumes for one command. Those that requests wait for come first, because verifying all
+// volumes of a large state takes minutes.
+func nextToVerify(state *fsm.State, r chunk.CopysetRange, wanted []chunk.VolumeID) (volumes []chunk.VolumeID) {
+	for _, id := range wanted {
+		volumes = append(volumes, state.UnverifiedChain(id, r)...)
+	}
+	if len(volumes) > 0 {
+		return volumes
+	}
+	return state.Unverified(r)
+}
+
+// awaitedVolumes holds the unverified volumes that requests have asked for. Each waiting request adds its volume again
+// with each attempt, so a volume that does not fit only waits a little longer.
+type awaitedVolumes struct {
+	mu  sync.Mutex
+	ids []chunk.VolumeID
+}
+
+// maxAwaitedVolumes bounds the work of one command.
+const maxAwaitedVolumes = 16
+
+func (a *awaitedVolumes) add(id chunk.VolumeID) {
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	if len(a.ids) < maxAwaitedVolumes && !slices.Contains(a.ids, id) {
+		a.ids = append(a.ids, id)
+	}
+}
+
+// take removes and returns all volumes.
+func (a *awaitedVolumes) take() (ids []chunk.VolumeID) {
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	ids, a.ids = a.ids, nil
+	return ids
 }
 
 // readLiveness returns the merged records of all copysets in a range.
@@ -163,11 +203,16 @@ func (t *term) onceVerified(ctx context.Context, attempt func() (any, error)) (a
 	waiting, leave := t.waits.enter(ctx, obstacleQueue, &timebudget.WaitError{Detail: err.Error(), Err: err})
 	defer leave()
 	delays := sleep.Backoff{Min: 10 * time.Millisecond, Max: 500 * time.Millisecond}
-	for refused(err, fsm.Unverified) {
+	for {
+		volume, isUnverified := fsm.UnverifiedVolume(err)
+		if !isUnverified {
+			return value, err
+		}
+
+		t.awaitedVolumes.add(volume)
 		if sleep.For(waiting, delays.Next()) != nil {
 			return nil, context.Cause(waiting)
 		}
 		value, err = attempt()
 	}
-	return value, err
 }

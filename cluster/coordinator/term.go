@@ -28,6 +28,8 @@ type term struct {
 	waits      waits         // the requests that wait for gateways and obstacles
 	record     dutyRecord
 
+	awaitedVolumes awaitedVolumes
+
 	neverRestored atomic.Bool // set by checkIDsKnown; a restore happens only before a cluster starts
 	accepted      atomic.Bool // set by checkAccepted, and lasts for the same reason
 
