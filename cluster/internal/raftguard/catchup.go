@@ -2,6 +2,7 @@ package raftguard
 
 import (
 	"sync"
+	"time"
 
 	"github.com/hashicorp/raft"
 )
@@ -32,4 +33,22 @@ func (f *followers) record(id raft.ServerID, req *raft.AppendEntriesRequest, com
 func (g *Guards) CaughtUp(id raft.ServerID) bool {
 	term, ok := g.followers.caughtUp.Load(id)
 	return ok && term == g.Raft.CurrentTerm()
+}
+
+// LargestLag returns the most entries that a member may lack, among those that have recently answered this leader.
+// A member that is installing a snapshot still answers heartbeats. The result is 0 unless this member leads.
+func (g *Guards) LargestLag(recently time.Duration) (entries uint64) {
+	if !g.Leads() {
+		return 0
+	}
+
+	term, lastIndex := g.Raft.CurrentTerm(), g.Raft.LastIndex()
+	g.acks.mu.Lock()
+	defer g.acks.mu.Unlock()
+	for _, last := range g.acks.last {
+		if last.term == term && time.Since(last.arrived) <= recently {
+			entries = max(entries, lastIndex-min(lastIndex, last.stored))
+		}
+	}
+	return entries
 }

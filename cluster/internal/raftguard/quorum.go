@@ -4,14 +4,16 @@ import (
 	"context"
 	"sync"
 	"sync/atomic"
+	"time"
 
 	"github.com/hashicorp/raft"
 )
 
 // An ack is a member's acceptance of an AppendEntries request.
 type ack struct {
-	term    uint64 // of the request; the member had not entered a later one when it replied
-	request uint64 // number of the request
+	term    uint64    // of the request; the member had not entered a later one when it replied
+	request uint64    // number of the request
+	arrived time.Time // of the member's latest reply; record sets it
 
 	// These are 0 for a heartbeat.
 	replication uint64 // number of the request
@@ -45,6 +47,7 @@ func (a *acks) record(id raft.ServerID, next ack) {
 		next.request = max(next.request, last.request)
 		next.replication, next.stored = max(next.replication, last.replication), max(next.stored, last.stored)
 	}
+	next.arrived = time.Now()
 	a.last[id] = next
 
 	for w := range a.waiters {
