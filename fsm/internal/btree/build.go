@@ -2,6 +2,8 @@ package btree
 
 import (
 	"bytes"
+	"cmp"
+	"encoding/binary"
 	"slices"
 )
 
@@ -13,6 +15,7 @@ type Builder struct {
 
 // An unsorted locates an entry in the blocks of a Builder.
 type unsorted struct {
+	word  uint64 // see sortFrom
 	block uint32
 	slot
 }
@@ -30,7 +33,7 @@ func (b *Builder) Add(key, value []byte) {
 	block = append(append(block, key...), value...)
 	s.sum = checksum(block[s.offset:], s.keyLen)
 	b.blocks[last] = block
-	b.entries[key[0]] = append(b.entries[key[0]], unsorted{uint32(last), s})
+	b.entries[key[0]] = append(b.entries[key[0]], unsorted{block: uint32(last), slot: s})
 }
 
 // blockWithRoom returns the position of a block that has room for some bytes.
@@ -80,12 +83,9 @@ func (b *Builder) Build() (t *Tree, duplicates [][]byte) {
 
 // sort sorts entries in place, and removes those that repeat a key.
 func (b *Builder) sort(entries []unsorted) (unique []unsorted, repeated [][]byte) {
-	slices.SortFunc(entries, func(x, y unsorted) int {
-		if order := bytes.Compare(b.key(x), b.key(y)); order != 0 {
-			return order
-		}
-		return bytes.Compare(b.bytesOf(x), b.bytesOf(y))
-	})
+	if !slices.IsSortedFunc(entries, b.compare) {
+		b.sortFrom(entries, 0)
+	}
 
 	unique = slices.CompactFunc(entries, func(x, y unsorted) bool {
 		same := bytes.Equal(b.key(x), b.key(y))
@@ -95,6 +95,41 @@ func (b *Builder) sort(entries []unsorted) (unique []unsorted, repeated [][]byte
 		return same
 	})
 	return unique, repeated
+}
+
+func (b *Builder) compare(x, y unsorted) int {
+	if order := bytes.Compare(b.key(x), b.key(y)); order != 0 {
+		return order
+	}
+	return bytes.Compare(b.bytesOf(x), b.bytesOf(y))
+}
+
+// sortFrom sorts entries whose keys are equal up to an offset. With millions of entries, each read of a key misses the
+// processor's cache. So it reads the next word of each key once, sorts by those words, and then sorts each run of
+// equal words by the following ones.
+func (b *Builder) sortFrom(entries []unsorted, offset int) {
+	const wordLen, few = 8, 8
+	hasEnded := func(e unsorted) bool { return int(e.keyLen) <= offset }
+	if len(entries) <= few || slices.ContainsFunc(entries, hasEnded) {
+		slices.SortFunc(entries, b.compare)
+		return
+	}
+
+	for i, e := range entries {
+		var word [wordLen]byte
+		copy(word[:], b.key(e)[offset:])
+		entries[i].word = binary.BigEndian.Uint64(word[:])
+	}
+	slices.SortFunc(entries, func(x, y unsorted) int { return cmp.Compare(x.word, y.word) })
+
+	for len(entries) > 0 {
+		run := 1
+		for run < len(entries) && entries[run].word == entries[0].word {
+			run++
+		}
+		b.sortFrom(entries[:run], offset+wordLen)
+		entries = entries[run:]
+	}
 }
 
 // leaf returns a leaf with some sorted entries, and adds them to sums.

@@ -207,6 +207,24 @@ func TestBuilderReportsDuplicates(t *testing.T) {
 	}
 }
 
+// The keys share long prefixes, end within words, and differ only by zeros at their ends.
+func TestBuilderSortsSimilarKeys(t *testing.T) {
+	t.Parallel()
+	r := testseed.Rand(t, 0)
+	m := newModel()
+	for range 5000 {
+		key := []string{"a", "a prefix of 3 words, all"}[r.IntN(2)]
+		for range r.IntN(20) {
+			key += string(rune(r.IntN(5) / 4))
+		}
+		m.want[key] = ""
+	}
+
+	if err := m.rebuilt().compareWalk(); err != nil {
+		t.Error(err)
+	}
+}
+
 // damageIn calls fn, and returns its error, or the damage with which it panics.
 func damageIn(fn func() error) (err error) {
 	defer func() {
