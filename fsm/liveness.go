@@ -140,22 +140,27 @@ func (s *State) Unverified(copysets chunk.CopysetRange) (volumes []chunk.VolumeI
 	return volumes
 }
 
-// UnverifiedChain returns the volumes that a VerifyVolumes needs to verify one volume before its turn: the unverified ones
-// from which it descends, oldest first, and then the volume itself. It returns nil unless they all are in a range of copysets.
-func (s *State) UnverifiedChain(id chunk.VolumeID, copysets chunk.CopysetRange) (chain []chunk.VolumeID) {
+// UnverifiedChain returns the volumes that must be verified to verify one volume before its turn: the unverified ones from
+// which it descends, oldest first, and then the volume itself. The list ends early like that of [State.Unverified], so its
+// volumes have one range of copysets.
+func (s *State) UnverifiedChain(id chunk.VolumeID) (copysets chunk.CopysetRange, volumes []chunk.VolumeID) {
+	var chain []Volume
 	for v, _ := s.VolumeByID(id); v.Unverified; v = s.volume(s.snapshot(v.Parent).Volume) {
-		if s.RangeOf(v) != copysets {
-			return nil
-		}
-
-		chain = append(chain, v.ID)
+		chain, copysets = append(chain, v), s.RangeOf(v)
 		if v.Parent == uuid.Nil {
 			break
 		}
 	}
 
-	slices.Reverse(chain)
-	return chain
+	budget := verifyBudget
+	for _, v := range slices.Backward(chain) {
+		if budget <= 0 || s.RangeOf(v) != copysets {
+			break
+		}
+		volumes = append(volumes, v.ID)
+		budget -= 1 + s.snapshotRecords(v.ID)
+	}
+	return copysets, volumes
 }
 
 // VerifyVolumes compares unverified volumes with their liveness records, and marks the content that is gone. Records has

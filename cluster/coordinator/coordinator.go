@@ -183,7 +183,13 @@ func (c *Coordinator) Do(ctx context.Context, command fsm.Command) (any, error) 
 
 // Read calls fn with a state that reflects every command acknowledged so far.
 func (c *Coordinator) Read(ctx context.Context, fn func(*fsm.State) error) error {
-	return c.node.Read(ctx, fn)
+	err := c.node.Read(ctx, fn)
+	if refused(err, fsm.Unverified) {
+		if l, notLeader := c.current(); notLeader == nil {
+			l.awaitedVolumes.note(err) // for the client's retry
+		}
+	}
+	return err
 }
 
 // Backup writes a copy of the state that reflects every command acknowledged so far.
