@@ -21,7 +21,6 @@ import (
 // scanningActions lists the actions whose work may grow with the whole state, each with its reason.
 var scanningActions = map[string]string{
 	"AcceptLoss":          "it marks the loss in each volume at once, so that none reads older data unnoticed",
-	"GetCloneTaskList":    "an offset takes a binary search, whose steps count within blocks of the index that are bounded, but not full yet at these sizes",
 	"GetFileSnapshotList": "a script asks for a page without a limit",
 	"ListOverdueBackups":  "it counts the overdue volumes in an index, and all of the crowd's are overdue",
 }
