@@ -28,7 +28,8 @@ func (m forgingMachine) ApplyBatch(logs []*raft.Log) []any {
 	for i, l := range logs {
 		if forgery, _ := m.forgery.Load().(string); forgery != "" {
 			forged := *l
-			forged.Data = bytes.Replace(l.Data, binaryText("true"), binaryText(forgery), 1)
+			forged.Data = bytes.Replace(l.Data, []byte(`"true"`), []byte(`"`+forgery+`"`), 1)
+			forged.Data = bytes.Replace(forged.Data, binaryText("true"), binaryText(forgery), 1)
 			logs[i] = &forged
 		}
 	}
