@@ -48,7 +48,9 @@ func (f *FSM) startDigest() error {
 		f.taking.Unlock()
 		return err
 	}
-	s := &State{tx: tx, tree: db.index.at(tx.ID()).tree} // only the caller commits now
+
+	// Apply calls this right after its commit, so no later commit can have replaced the tree of tx.
+	s := &State{tx: tx, tree: db.index.at(tx.ID()).tree}
 	go func() {
 		defer f.taking.Unlock()
 		err := bolt.Try(f.path, func() error {

@@ -83,7 +83,7 @@ func (s *State) eventsLike(e Event) iter.Seq[Event] {
 			return
 		}
 
-		subject := marshalJSON(e.subject()) // a format without the index has only JSON
+		subject := marshalJSON(e.subject()) // the formats without byRecurrence store all events as JSON
 		c := s.bucket(e.table()).cursor()
 		for key, data := c.First(); key != nil; key, data = c.Next() {
 			if bytes.Contains(data, subject) && !yield(parse[Event](data)) {

@@ -130,7 +130,7 @@ func (b *keyBuffer) of(i index, group, key string) []byte {
 // after returns the least key that follows all keys of a group.
 func (b *keyBuffer) after(i index, group string) []byte {
 	end := b.of(i, group, "")
-	for end[len(end)-1] == math.MaxUint8 { // no index has that byte
+	for end[len(end)-1] == math.MaxUint8 { // the loop ends at the first byte, because no index has the letter 0xff
 		end = end[:len(end)-1]
 	}
 	end[len(end)-1]++

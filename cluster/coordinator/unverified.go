@@ -88,7 +88,7 @@ func (a *awaitedVolumes) pop() (id chunk.VolumeID, ok bool) {
 // nextToVerify returns the volumes for one command, and their range, which is not among the failed ones. The volumes
 // that requests wait for come first, because verifying all volumes of a large state takes minutes.
 func (a *awaitedVolumes) nextToVerify(state *fsm.State, failed map[chunk.CopysetRange]bool) (chunk.CopysetRange, []chunk.VolumeID) {
-	for range maxQueued { // requests may keep adding the volumes of a failed range
+	for range maxQueued { // the loop needs a bound, because requests may keep queuing the volumes of a failed range
 		id, ok := a.pop()
 		if !ok {
 			break

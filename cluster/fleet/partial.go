@@ -75,7 +75,7 @@ func (f *Fleet) resumedFrom(config chunk.Copyset, accepted acceptedRestores) (fr
 		case i < 0:
 		case f.revivals.follow(recorded[i].End.Epoch):
 			from = from.Later(accepted.rank(recorded[i].End, recorded[i].Resumption))
-		default: // the member has registered again since the copyset resumed, so its record has that position
+		default: // the member has registered again since the copyset resumed, so it reports the position from which it resumed
 			from = from.Later(recorded[i].Resumption.From)
 		}
 	}

@@ -38,6 +38,7 @@ func (d *decoder) value(p *plan, v reflect.Value) {
 	switch p.form {
 	case structForm:
 		d.fields(p, v)
+
 	case boolForm:
 		v.SetBool(d.flag())
 	case uintForm:
@@ -51,10 +52,12 @@ func (d *decoder) value(p *plan, v reflect.Value) {
 		v.SetInt(n)
 	case floatForm:
 		v.SetFloat(math.Float64frombits(d.uvarint()))
+
 	case stringForm:
 		v.SetString(string(d.bytes(d.uvarint())))
 	case textForm:
 		d.check(v.Addr().Interface().(textCodec).UnmarshalText(bytes.Clone(d.bytes(d.uvarint()))))
+
 	case arrayForm:
 		d.elements(p, v)
 	case sliceForm:

@@ -59,7 +59,7 @@ func (e *encoder) flag(set bool) {
 
 func (e *encoder) string(s string) {
 	if !utf8.ValidString(s) {
-		s = string([]rune(s)) // replaces each invalid byte, as JSON does
+		s = string([]rune(s)) // this conversion replaces each invalid byte with U+FFFD, as JSON does
 	}
 	e.uvarint(uint64(len(s)))
 	e.data = append(e.data, s...)
