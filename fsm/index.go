@@ -116,15 +116,18 @@ func text(s string) string { return s + "\x00" }
 func (e indexEntry) fullKey() []byte { return indexKey(e.index, e.group, e.key) }
 
 func indexKey(i index, group, key string) []byte {
-	full := append(make([]byte, 0, 1+len(group)+len(key)), byte(i))
-	return append(append(full, group...), key...)
+	return appendIndexKey(make([]byte, 0, 1+len(group)+len(key)), i, group, key)
+}
+
+func appendIndexKey(b []byte, i index, group, key string) []byte {
+	return append(append(append(b, byte(i)), group...), key...)
 }
 
 // A keyBuffer keeps the key of a search on the stack, unless that key is long.
 type keyBuffer [128]byte
 
 func (b *keyBuffer) of(i index, group, key string) []byte {
-	return append(append(append(b[:0], byte(i)), group...), key...)
+	return appendIndexKey(b[:0], i, group, key)
 }
 
 // after returns the least key that follows all keys of a group.
