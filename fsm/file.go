@@ -146,7 +146,7 @@ func (f *FSM) save() error {
 		return err
 	}
 
-	err = f.db.writeSealed(context.Background(), tmp)
+	err = f.db.writeSealed(context.Background(), durable.Paced(tmp))
 	if err := errors.Join(err, tmp.Sync(), tmp.Close()); err != nil {
 		return errors.Join(err, os.Remove(tmp.Name()))
 	}

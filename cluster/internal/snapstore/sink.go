@@ -4,6 +4,7 @@ import (
 	"errors"
 	"hash"
 	"hash/crc64"
+	"io"
 	"os"
 	"path/filepath"
 	"time"
@@ -20,6 +21,7 @@ type sink struct {
 	description description
 	dir         string // ends with tmpSuffix
 	state       *os.File
+	paced       io.Writer // writes to state
 	hash        hash.Hash64
 	ended       bool // Close or Cancel was called
 }
@@ -48,13 +50,13 @@ func (s *Store) Create(version raft.SnapshotVersion, index, term uint64, members
 	}
 
 	meta := raft.SnapshotMeta{Version: version, ID: n.String(), Index: index, Term: term, Configuration: members, ConfigurationIndex: membersIndex}
-	return &sink{store: s, description: description{SnapshotMeta: meta}, dir: dir, state: state, hash: crc64.New(ecma)}, nil
+	return &sink{store: s, description: description{SnapshotMeta: meta}, dir: dir, state: state, paced: durable.Paced(state), hash: crc64.New(ecma)}, nil
 }
 
 func (s *sink) ID() string { return s.description.ID }
 
 func (s *sink) Write(p []byte) (int, error) {
-	n, err := s.state.Write(p)
+	n, err := s.paced.Write(p)
 	s.hash.Write(p[:n])
 	s.description.Size += int64(n)
 	return n, err

@@ -8,10 +8,12 @@ import (
 	"os"
 	"path/filepath"
 	"reflect"
+	"strings"
 	"testing"
 	"testing/synctest"
 
 	"github.com/hashicorp/raft"
+	"golang.org/x/sys/unix"
 
 	"github.com/localsnap/localsnap/chunkserver/chunk"
 	"github.com/localsnap/localsnap/integration/mutants"
@@ -166,4 +168,20 @@ func TestMutants(t *testing.T) {
 		{Name: "any description fits", By: "TestReplacement", File: "description.go", Old: `return d, damage(path, "it describes another snapshot")`, New: ""},
 		{Name: "clock orders the snapshots", By: "TestReplacement", File: "sink.go", Old: "n.created = max(n.created, names[0].created+1)", New: ""},
 	})
+}
+
+// The log's flushes wait behind all that the flush at the end of a snapshot has to write.
+func TestSinkLeavesLittleForItsLastFlush(t *testing.T) {
+	const size, mayBeDirty = 23 << 20, 4 << 20
+	s, _ := newStore(t)
+	written := write(t, s, 1, strings.Repeat("x", size)).(*sink)
+	defer written.Cancel()
+
+	var cache unix.Cachestat_t
+	if err := unix.Cachestat(uint(written.state.Fd()), &unix.CachestatRange{}, &cache, 0); err != nil {
+		t.Skipf("the kernel does not count the dirty pages of a file: %v", err)
+	}
+	if dirty := cache.Dirty * uint64(os.Getpagesize()); dirty > mayBeDirty {
+		t.Errorf("%d of %d bytes are not on the disk, want at most %d", dirty, size, mayBeDirty)
+	}
 }

@@ -72,7 +72,7 @@ func writeBeside(path string, content io.Reader) (string, error) {
 	if err != nil {
 		return "", err
 	}
-	_, err = io.Copy(tmp, content)
+	_, err = io.Copy(durable.Paced(tmp), content)
 	if err := errors.Join(err, tmp.Sync(), tmp.Close()); err != nil {
 		return "", errors.Join(err, os.Remove(tmp.Name()))
 	}
