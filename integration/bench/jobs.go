@@ -52,6 +52,7 @@ func modelJobs() []job {
 	return append([]job{
 		{name: "4k read d1", options: read1},
 		{name: "4k read d32", options: read32},
+		{name: "32k read d32", options: "--rw=randread --bs=32k --iodepth=32"},
 		{name: "1m read d8", options: "--rw=read --bs=1m --iodepth=8"},
 		{name: "1m write d1", options: "--rw=write --bs=1m"},
 		{name: "1m write d8", options: "--rw=write --bs=1m --iodepth=8"},
