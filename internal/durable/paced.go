@@ -1,9 +1,17 @@
 package durable
 
-import "io"
+import (
+	"errors"
+	"io"
+	"os"
+)
 
-// pieceSize is the amount of data that a paced writer writes between two flushes. A hard disk writes it in about 25 ms.
-const pieceSize = 4 << 20
+const (
+	// pieceSize is the amount of data that a paced writer writes between two flushes. A hard disk writes it in about 25 ms.
+	pieceSize = 4 << 20
+	// shrinkStep is the amount of space that Shrink frees between two flushes.
+	shrinkStep = 32 << 20
+)
 
 // A File can be written and flushed, like an [os.File].
 type File interface {
@@ -41,4 +49,22 @@ func (w *paced) writePiece(p []byte) (int, error) {
 
 	w.unsynced = 0
 	return n, w.file.Sync()
+}
+
+// Shrink frees the space of a large file step by step, before the caller deletes that file. Less than one step remains.
+//
+// A file system that discards freed blocks would otherwise discard the whole file at once, and the flushes of other
+// files would wait for that.
+func Shrink(f *os.File) error {
+	info, err := f.Stat()
+	if err != nil {
+		return err
+	}
+
+	for size := info.Size() - shrinkStep; size >= 0; size -= shrinkStep {
+		if err := errors.Join(f.Truncate(size), f.Sync()); err != nil {
+			return err
+		}
+	}
+	return nil
 }

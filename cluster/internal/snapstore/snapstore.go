@@ -32,6 +32,7 @@ import (
 
 	"github.com/localsnap/localsnap/chunkserver/chunk"
 	"github.com/localsnap/localsnap/internal/durable"
+	"github.com/localsnap/localsnap/internal/flock"
 )
 
 const (
@@ -156,6 +157,7 @@ func (s *Store) Open(id string) (*raft.SnapshotMeta, io.ReadCloser, error) {
 	if err != nil {
 		return nil, nil, missingIsDamage(err)
 	}
+	_ = flock.TryShared(state) // see shrinkUnlessInUse; without the lock, compare finds a shrunk file
 
 	err = compare(state, d)
 	if fromOlderVersion := d.Checksum == ""; err == nil && fromOlderVersion {
@@ -204,7 +206,26 @@ func (s *Store) removeLocked(id string) error {
 	if err != nil && !errors.Is(err, fs.ErrNotExist) {
 		return err
 	}
+
+	shrinkUnlessInUse(filepath.Join(path+tmpSuffix, stateFile))
 	return os.RemoveAll(path + tmpSuffix)
+}
+
+// shrinkUnlessInUse frees the space of a state file in small steps, so that its deletion does not delay the log's flushes.
+// It spares a file that Open has locked for a slow reader, or that has another hard link. It ignores errors, because the
+// deletion frees the space anyway.
+func shrinkUnlessInUse(path string) {
+	state, err := os.OpenFile(path, os.O_WRONLY|syscall.O_NOFOLLOW, 0)
+	if err != nil {
+		return
+	}
+	defer state.Close()
+
+	info, err := state.Stat()
+	hasOneName := err == nil && info.Sys().(*syscall.Stat_t).Nlink == 1
+	if hasOneName && flock.Try(state) == nil {
+		_ = durable.Shrink(state)
+	}
 }
 
 func damage(path, fault string) error {

@@ -166,6 +166,8 @@ func TestMutants(t *testing.T) {
 		{Name: "older version is trusted", By: "TestOlderVersionSharesTheFiles", File: "snapstore.go", Old: "err = s.verifyContent(state, d)", New: ""},
 		{Name: "description has no checksum", By: "TestFlippedBits", File: "description.go", Old: "d.Checksum = d.sum()", New: ""},
 		{Name: "any description fits", By: "TestReplacement", File: "description.go", Old: `return d, damage(path, "it describes another snapshot")`, New: ""},
+		{Name: "reader takes no lock", By: "TestDisplacedSnapshotShrinks", File: "snapstore.go", Old: "_ = flock.TryShared(state)", New: ""},
+		{Name: "hard link shrinks too", By: "TestDisplacedSnapshotShrinks", File: "snapstore.go", Old: "Nlink == 1", New: "Nlink >= 1"},
 		{Name: "clock orders the snapshots", By: "TestReplacement", File: "sink.go", Old: "n.created = max(n.created, names[0].created+1)", New: ""},
 	})
 }
@@ -183,5 +185,38 @@ func TestSinkLeavesLittleForItsLastFlush(t *testing.T) {
 	}
 	if dirty := cache.Dirty * uint64(os.Getpagesize()); dirty > mayBeDirty {
 		t.Errorf("%d of %d bytes are not on the disk, want at most %d", dirty, size, mayBeDirty)
+	}
+}
+
+// A displaced snapshot shrinks before its deletion, unless somebody can still read it.
+func TestDisplacedSnapshotShrinks(t *testing.T) {
+	const size, afterShrinking = 33 << 20, 1 << 20
+	for _, user := range []string{"nobody", "a slow follower", "a hard link"} {
+		s, _ := newStore(t)
+		oldest := write(t, s, 1, strings.Repeat("x", size))
+		must(t, oldest.Close())
+		path := filepath.Join(s.dir, oldest.ID(), stateFile)
+		unlocked, err := os.Open(path)
+		must(t, err)
+		defer unlocked.Close()
+
+		want := int64(size)
+		switch user {
+		case "nobody":
+			want = afterShrinking
+		case "a slow follower":
+			_, transfer, err := s.Open(oldest.ID())
+			must(t, err)
+			defer transfer.Close()
+		case "a hard link":
+			must(t, os.Link(path, filepath.Join(t.TempDir(), "copy")))
+		}
+		must(t, write(t, s, 2, "newer").Close())
+		must(t, write(t, s, 3, "newest").Close())
+
+		has(t, s, "newest", retained)
+		if got, err := io.Copy(io.Discard, unlocked); got != want || err != nil {
+			t.Errorf("in use by %s: the file has %d bytes, %v, want %d", user, got, err, want)
+		}
 	}
 }
