@@ -1,6 +1,8 @@
 package fsm
 
 import (
+	"iter"
+
 	"github.com/google/uuid"
 
 	"github.com/localsnap/localsnap/chunkserver/chunk"
@@ -9,6 +11,18 @@ import (
 // IsPlaceholder reports whether an attachment stands for the unknown writers from before a [Revive].
 func (a Attachment) IsPlaceholder() bool {
 	return a.Gateway == unknownGateway && a.Session == uuid.Nil
+}
+
+// GatewayAttachments iterates over the attachments that gateways have made, in ID order. It leaves out the
+// placeholders, because after a restore each idle volume has one.
+func (s *State) GatewayAttachments() iter.Seq[Attachment] {
+	return func(yield func(Attachment) bool) {
+		for a := range s.AttachmentsFrom(0) {
+			if !a.IsPlaceholder() && !yield(a) {
+				return
+			}
+		}
+	}
 }
 
 // An UnfencedRun lists placeholders whose volumes one range fence can cover. No volume from the first one to the last

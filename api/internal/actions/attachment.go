@@ -44,7 +44,7 @@ func attachmentsOf(s *fsm.State, user, file string) ([]fsm.Attachment, error) {
 		}
 		return s.AttachmentsOf(v.ID), nil
 	}
-	return slices.DeleteFunc(s.Attachments(), func(a fsm.Attachment) bool {
+	return slices.DeleteFunc(slices.Collect(s.GatewayAttachments()), func(a fsm.Attachment) bool {
 		v, err := s.VolumeByID(a.Volume)
 		return err == nil && user != fsm.Root && v.User != user
 	}), nil

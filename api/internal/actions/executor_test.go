@@ -37,6 +37,8 @@ func (emptyLeader) Presences() (map[chunk.ChunkserverID]cluster.Presence, error)
 	return map[chunk.ChunkserverID]cluster.Presence{1: {Connected: true, Free: 1 << 30}}, nil
 }
 
+func (emptyLeader) Gateways() (map[string]cluster.Gateway, error) { return nil, nil }
+
 func (emptyLeader) Space(chunk.VolumeID) (space.Lives, time.Duration, bool) {
 	return space.Lives{}, 0, true
 }

@@ -52,7 +52,7 @@ func listAttachments(*params) operation {
 			}
 		}
 		err = m.Read(ctx, func(s *fsm.State) error {
-			if answer.Attachments, err = renderAttachments(s, s.Attachments(), gateways); err != nil {
+			if answer.Attachments, err = renderAttachments(s, slices.Collect(s.GatewayAttachments()), gateways); err != nil {
 				return err
 			}
 			reserved, _, err := s.Reservations(fsm.ReservationFilter{}, fsm.Page{Limit: math.MaxInt})

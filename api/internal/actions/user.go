@@ -100,7 +100,7 @@ func disksOfUser(s *fsm.State, user string, gateways map[string]cluster.Gateway)
 
 	disks := []client.UserDisk{}
 	connected := make(map[uuid.UUID]bool) // reservations
-	for _, a := range s.Attachments() {
+	for a := range s.GatewayAttachments() {
 		v, err := s.VolumeByID(a.Volume)
 		if err != nil {
 			return nil, err

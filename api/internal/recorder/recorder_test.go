@@ -98,6 +98,19 @@ func TestReadingHasTheDrivesWithCurrentCounters(t *testing.T) {
 	}
 }
 
+// After a restore, each idle volume has a placeholder, which has no traffic to record.
+func TestReadingOmitsPlaceholders(t *testing.T) {
+	t.Parallel()
+	w := fakeLeader{Metadata: leadertest.New(t)}
+	w.AddPools(t)
+	w.Must(t, fsm.CreateVolume{User: "ann", Path: "/idle", Size: 1 << 30})
+	w.Must(t, fsm.Revive{Time: uint64(leadertest.Epoch.UnixMicro()), Chunkservers: 1})
+
+	if reading, err := readCounters(w); len(reading.Attachments) > 0 || err != nil {
+		t.Errorf("the reading has the attachments %+v, %v, want none", reading.Attachments, err)
+	}
+}
+
 // leaderWithReleased has the final counters of some attachments.
 type leaderWithReleased struct {
 	fakeLeader
