@@ -264,7 +264,7 @@ func (c Config) saveSurvivor(path, dir string) (err error) {
 	if err != nil {
 		return err
 	}
-	if err := errors.Join(f.state.Backup(durable.Paced(saved)), saved.Close()); err != nil {
+	if err := errors.Join(f.state.Backup(saved), saved.Close()); err != nil {
 		return err
 	}
 	state, err := fsm.Open(path)

@@ -68,7 +68,7 @@ func (s *sink) Cancel() error {
 		return nil
 	}
 	s.ended = true
-	return errors.Join(s.state.Close(), os.RemoveAll(s.dir))
+	return errors.Join(s.state.Close(), s.store.deleteHidden(s.ID()))
 }
 
 // Close verifies the snapshot and makes it visible. It discards one that fails the verification.
@@ -106,22 +106,32 @@ func (s *sink) complete() error {
 	return err
 }
 
-// publish renames a complete snapshot, which is the commit point, and removes the oldest ones.
+// publish makes a complete snapshot visible, and removes the oldest ones.
 func (s *Store) publish(dir, id string) error {
+	displaced, err := s.displace(dir, id)
+	for _, old := range displaced {
+		err = errors.Join(err, s.deleteHidden(old))
+	}
+	return err
+}
+
+// displace renames a complete snapshot, which is the commit point. It hides the oldest ones, and returns their IDs.
+func (s *Store) displace(dir, id string) (hidden []string, err error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if err := durable.Replace(dir, filepath.Join(s.dir, id)); err != nil {
-		return err
+		return nil, err
 	}
 
 	names, err := s.names()
 	if err != nil {
-		return err
+		return nil, err
 	}
 	for _, old := range names[min(retained, len(names)):] {
-		if err := s.removeLocked(old.String()); err != nil {
-			return err
+		if err := s.hideLocked(old.String()); err != nil {
+			return hidden, err
 		}
+		hidden = append(hidden, old.String())
 	}
-	return nil
+	return hidden, nil
 }

@@ -32,7 +32,6 @@ import (
 
 	"github.com/localsnap/localsnap/chunkserver/chunk"
 	"github.com/localsnap/localsnap/internal/durable"
-	"github.com/localsnap/localsnap/internal/flock"
 )
 
 const (
@@ -153,11 +152,10 @@ func (s *Store) Open(id string) (*raft.SnapshotMeta, io.ReadCloser, error) {
 	if err != nil {
 		return nil, nil, err
 	}
-	state, err := os.Open(filepath.Join(s.dir, id, stateFile))
+	state, err := openLocked(filepath.Join(s.dir, id, stateFile))
 	if err != nil {
 		return nil, nil, missingIsDamage(err)
 	}
-	_ = flock.TryShared(state) // see shrinkUnlessInUse; without the lock, compare finds a shrunk file
 
 	err = compare(state, d)
 	if fromOlderVersion := d.Checksum == ""; err == nil && fromOlderVersion {
@@ -190,42 +188,6 @@ func (s *Store) verifyContent(state *os.File, d description) error {
 		return &fs.PathError{Op: "verify", Path: state.Name(), Err: fmt.Errorf("%w: %w", ErrInvalid, err)}
 	}
 	return err
-}
-
-// Remove deletes a snapshot, if it exists.
-func (s *Store) Remove(id string) error {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	return s.removeLocked(id)
-}
-
-// removeLocked renames the snapshot first, so that a crash leaves no part of it that looks corrupt.
-func (s *Store) removeLocked(id string) error {
-	path := filepath.Join(s.dir, id)
-	err := durable.Replace(path, path+tmpSuffix)
-	if err != nil && !errors.Is(err, fs.ErrNotExist) {
-		return err
-	}
-
-	shrinkUnlessInUse(filepath.Join(path+tmpSuffix, stateFile))
-	return os.RemoveAll(path + tmpSuffix)
-}
-
-// shrinkUnlessInUse frees the space of a state file in small steps, so that its deletion does not delay the log's flushes.
-// It spares a file that Open has locked for a slow reader, or that has another hard link. It ignores errors, because the
-// deletion frees the space anyway.
-func shrinkUnlessInUse(path string) {
-	state, err := os.OpenFile(path, os.O_WRONLY|syscall.O_NOFOLLOW, 0)
-	if err != nil {
-		return
-	}
-	defer state.Close()
-
-	info, err := state.Stat()
-	hasOneName := err == nil && info.Sys().(*syscall.Stat_t).Nlink == 1
-	if hasOneName && flock.Try(state) == nil {
-		_ = durable.Shrink(state)
-	}
 }
 
 func damage(path, fault string) error {

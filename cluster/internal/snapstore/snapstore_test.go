@@ -166,8 +166,8 @@ func TestMutants(t *testing.T) {
 		{Name: "older version is trusted", By: "TestOlderVersionSharesTheFiles", File: "snapstore.go", Old: "err = s.verifyContent(state, d)", New: ""},
 		{Name: "description has no checksum", By: "TestFlippedBits", File: "description.go", Old: "d.Checksum = d.sum()", New: ""},
 		{Name: "any description fits", By: "TestReplacement", File: "description.go", Old: `return d, damage(path, "it describes another snapshot")`, New: ""},
-		{Name: "reader takes no lock", By: "TestDisplacedSnapshotShrinks", File: "snapstore.go", Old: "_ = flock.TryShared(state)", New: ""},
-		{Name: "hard link shrinks too", By: "TestDisplacedSnapshotShrinks", File: "snapstore.go", Old: "Nlink == 1", New: "Nlink >= 1"},
+		{Name: "reader takes no lock", By: "TestDisplacedSnapshotShrinks", File: "remove.go", Old: "flock.TryShared(state)", New: "error(nil)"},
+		{Name: "hard link shrinks too", By: "TestDisplacedSnapshotShrinks", File: "remove.go", Old: "Nlink > 1", New: "Nlink > 2"},
 		{Name: "clock orders the snapshots", By: "TestReplacement", File: "sink.go", Old: "n.created = max(n.created, names[0].created+1)", New: ""},
 	})
 }
@@ -179,19 +179,27 @@ func TestSinkLeavesLittleForItsLastFlush(t *testing.T) {
 	written := write(t, s, 1, strings.Repeat("x", size)).(*sink)
 	defer written.Cancel()
 
-	var cache unix.Cachestat_t
-	if err := unix.Cachestat(uint(written.state.Fd()), &unix.CachestatRange{}, &cache, 0); err != nil {
-		t.Skipf("the kernel does not count the dirty pages of a file: %v", err)
+	dirty := dirtyBytes(t, written.state)
+	if dirty == 0 {
+		t.Skip("this file system does not report the bytes after the last whole piece as dirty")
 	}
-	if dirty := cache.Dirty * uint64(os.Getpagesize()); dirty > mayBeDirty {
+	if dirty > mayBeDirty {
 		t.Errorf("%d of %d bytes are not on the disk, want at most %d", dirty, size, mayBeDirty)
 	}
+}
+
+func dirtyBytes(t *testing.T, f *os.File) uint64 {
+	var cache unix.Cachestat_t
+	if err := unix.Cachestat(uint(f.Fd()), &unix.CachestatRange{}, &cache, 0); err != nil {
+		t.Skipf("the kernel does not count the dirty pages of a file: %v", err)
+	}
+	return cache.Dirty * uint64(os.Getpagesize())
 }
 
 // A displaced snapshot shrinks before its deletion, unless somebody can still read it.
 func TestDisplacedSnapshotShrinks(t *testing.T) {
 	const size, afterShrinking = 33 << 20, 1 << 20
-	for _, user := range []string{"nobody", "a slow follower", "a hard link"} {
+	for _, user := range []string{"nobody", "a slow follower", "a hard link", "a symbolic link"} {
 		s, _ := newStore(t)
 		oldest := write(t, s, 1, strings.Repeat("x", size))
 		must(t, oldest.Close())
@@ -210,6 +218,10 @@ func TestDisplacedSnapshotShrinks(t *testing.T) {
 			defer transfer.Close()
 		case "a hard link":
 			must(t, os.Link(path, filepath.Join(t.TempDir(), "copy")))
+		case "a symbolic link":
+			moved := filepath.Join(t.TempDir(), "moved")
+			must(t, os.Rename(filepath.Dir(path), moved))
+			must(t, os.Symlink(moved, filepath.Dir(path)))
 		}
 		must(t, write(t, s, 2, "newer").Close())
 		must(t, write(t, s, 3, "newest").Close())
