@@ -80,3 +80,18 @@ func TestPoolIsFullAtTheMargin(t *testing.T) {
 		return nil
 	})
 }
+
+// doctor advises mounting a volume only if it is not open.
+func TestPlaceholderDoesNotOpenAVolume(t *testing.T) {
+	w := leadertest.New(t)
+	w.AddPools(t)
+	v := w.Must(t, fsm.CreateVolume{User: "ann", Path: "/idle", Size: 1 << 30}).(fsm.Volume)
+	w.Must(t, fsm.Revive{Time: uint64(leadertest.Epoch.UnixMicro()), Chunkservers: 1})
+
+	w.FSM.View(func(s *fsm.State) error {
+		if usage := volumeUsage(s, cluster.Footprint{Volume: v.ID}); usage.Open || usage.File != "/idle" {
+			t.Errorf("the usage is %+v, want that of a closed volume", usage)
+		}
+		return nil
+	})
+}
