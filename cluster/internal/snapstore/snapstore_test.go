@@ -196,10 +196,10 @@ func dirtyBytes(t *testing.T, f *os.File) uint64 {
 	return cache.Dirty * uint64(os.Getpagesize())
 }
 
-// A displaced snapshot shrinks before its deletion, unless somebody can still read it.
+// A displaced snapshot shrinks before its deletion, unless it is still in use.
 func TestDisplacedSnapshotShrinks(t *testing.T) {
 	const size, afterShrinking = 33 << 20, 1 << 20
-	for _, user := range []string{"nobody", "a slow follower", "a hard link", "a symbolic link"} {
+	for _, user := range []string{"no reader", "a slow follower", "a hard link", "a symbolic link"} {
 		s, _ := newStore(t)
 		oldest := write(t, s, 1, strings.Repeat("x", size))
 		must(t, oldest.Close())
@@ -210,7 +210,7 @@ func TestDisplacedSnapshotShrinks(t *testing.T) {
 
 		want := int64(size)
 		switch user {
-		case "nobody":
+		case "no reader":
 			want = afterShrinking
 		case "a slow follower":
 			_, transfer, err := s.Open(oldest.ID())
