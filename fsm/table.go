@@ -167,7 +167,7 @@ type entry struct {
 type forms struct {
 	value   []byte
 	decoded any
-	format  uint64 // the metadata format in which to encode decoded
+	format  uint64 // the metadata format that determines how the decoded record is encoded
 }
 
 // headOf returns the first 8 bytes of a key, which decide most comparisons.

@@ -39,9 +39,10 @@ func (s *Store) hideLocked(id string) error {
 	return nil
 }
 
-// deleteHidden deletes the files of a snapshot that is hidden or incomplete. That takes long, so it needs no mutex.
+// deleteHidden deletes the files of a snapshot that is hidden or incomplete. That takes long, so the caller must not
+// hold the mutex. A failure to shrink the state file is ignored, because the deletion frees its space too.
 func (s *Store) deleteHidden(id string) error {
-	_ = s.shrinkUnlessInUse(filepath.Join(id+tmpSuffix, stateFile)) // the deletion frees the space anyway
+	_ = s.shrinkUnlessInUse(filepath.Join(id+tmpSuffix, stateFile))
 	return os.RemoveAll(filepath.Join(s.dir, id+tmpSuffix))
 }
 

@@ -21,7 +21,7 @@ type sink struct {
 	description description
 	dir         string // ends with tmpSuffix
 	state       *os.File
-	paced       io.Writer // writes to state
+	paced       io.Writer // writes to the state file, and flushes it piece by piece
 	hash        hash.Hash64
 	ended       bool // Close or Cancel was called
 }
