@@ -31,6 +31,8 @@ func TestMutants(t *testing.T) {
 		{Name: "lone journal counts as a new directory", By: "TestCrashedMemberNeedsBothFiles", File: "files.go", Old: "statePath(c), journalPath(c)}", New: "statePath(c)}"},
 		{Name: "restore's record ignores the journal", By: "TestSourceChecksumCoversJournal", File: "restore.go", Old: "journalPath(c), ", New: ""},
 		{Name: "salvage ignores the journal", By: "TestRestoreTakesJournal", File: "internal/raftlog/scan.go", Old: "append(runs, frames...)", New: "append(runs, frames[:0]...)"},
+		{Name: "salvage trusts a later term's mark", By: "TestSalvageIgnoresOverwrittenEntries", File: "remnants.go",
+			Old: "if e.linked || e.Term == before.Term {", New: "if true {"},
 		{Name: "read ignores a canceled caller", By: "TestReadWaitsOnlyForAbandonedCommands", File: "pending.go", Old: "c.caller.Err() != nil || ", New: ""},
 		{Name: "read ignores a hidden timeout", By: "TestReadWaitsOnlyForAbandonedCommands", File: "pending.go", Old: ">= minCallerTimeout", New: ">= time.Hour"},
 		{Name: "heartbeats wait for the disk", By: "TestSlowDisksCauseNoElection", File: guards + "heartbeat.go",

@@ -2,11 +2,13 @@ package cluster
 
 import (
 	"bytes"
+	"encoding/binary"
 	"fmt"
 	"io/fs"
 	"maps"
 	"os"
 	"path/filepath"
+	"slices"
 	"strings"
 	"testing"
 
@@ -77,28 +79,41 @@ func TestSalvageIgnoresOverwrittenEntries(t *testing.T) {
 	current := store(21, 90, 2, 90, "second")
 	check(t, log.Close())
 
-	size, mixed := os.Getpagesize(), 0
-	for at := 0; at < len(deposed); at += size {
-		if !bytes.Contains(deposed[at:at+size], []byte("deposed")) {
-			continue
-		}
-		mixed++
-		damaged := bytes.Clone(current)
-		copy(damaged[at:at+size], deposed[at:])
-		check(t, os.WriteFile(logPath(source), damaged, 0o600))
+	// bbolt picks free pages at random, so any old page could have been where any replacement is now.
+	size := os.Getpagesize()
+	for _, from := range pagesWith(t, deposed, "deposed") {
+		for _, to := range pagesWith(t, current, "second") {
+			damaged := bytes.Clone(current)
+			copy(damaged[to*size:(to+1)*size], deposed[from*size:])
+			binary.LittleEndian.PutUint64(damaged[to*size:], uint64(to)) // a page begins with its own number
+			check(t, os.WriteFile(logPath(source), damaged, 0o600))
 
-		file := filepath.Join(t.TempDir(), "backup")
-		_, err := Salvage(source.Dir, file)
-		check(t, err)
-		backup, err := os.ReadFile(file)
-		check(t, err)
-		if bytes.Contains(backup, []byte("deposed")) || !bytes.Contains(backup, []byte("first10")) {
-			t.Errorf("with the old page %d, the result has an overwritten entry, or lacks an early one", at/size)
+			file := filepath.Join(t.TempDir(), "backup")
+			_, err := Salvage(source.Dir, file)
+			check(t, err)
+
+			backup, err := os.ReadFile(file)
+			check(t, err)
+			if bytes.Contains(backup, []byte("deposed")) || !bytes.Contains(backup, []byte("first10")) {
+				t.Errorf("with the old page %d in place of page %d, the result has an overwritten entry, or lacks an early one", from, to)
+			}
 		}
 	}
-	if mixed == 0 {
-		t.Error("no page has the deposed leader's entries")
+}
+
+// pagesWith returns the numbers of the pages of a bbolt file that contain text. At least one must.
+func pagesWith(t *testing.T, file []byte, text string) (numbers []int) {
+	t.Helper()
+	for number, page := range slices.Collect(slices.Chunk(file, os.Getpagesize())) {
+		if bytes.Contains(page, []byte(text)) {
+			numbers = append(numbers, number)
+		}
 	}
+
+	if len(numbers) == 0 {
+		t.Fatalf("no page has %q", text)
+	}
+	return numbers
 }
 
 func filesIn(t *testing.T, dir string) map[string]string {
