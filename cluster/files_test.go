@@ -48,7 +48,11 @@ func TestRestartAll(t *testing.T) {
 		"snapshot, state lost": {true, func(t *testing.T, dir string) { remove(t, filepath.Join(dir, "fsm.db")) }},
 		"a bit of the state flipped": {false, damage(func(b []byte) []byte {
 			address := []byte("\x03\x0219") // the field's number, its length and its text in a record: bbolt does not notice
-			b[bytes.LastIndex(b, address)+len(address)-1] ^= 1
+			at := bytes.LastIndex(b, address)
+			if at < 0 {
+				t.Errorf("the state has no record with %q", address)
+			}
+			b[at+len(address)-1] ^= 1
 			return b
 		})},
 		"pages of the state zeroed": {true, damage(func(b []byte) []byte { clear(b[2*4096 : 4*4096]); return b })},

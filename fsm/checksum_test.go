@@ -27,7 +27,7 @@ type victim struct {
 	t *testing.T
 }
 
-// newVictim returns a state with the volumes /v00 to /v39, which have one snapshot each.
+// newVictim returns a state with the volumes /v00 to /v99, which have one snapshot each.
 func newVictim(t *testing.T, format uint64) victim {
 	f, err := Rebuild(filepath.Join(t.TempDir(), "state"), func(*FSM) error { return nil })
 	if err != nil {
@@ -36,7 +36,7 @@ func newVictim(t *testing.T, format uint64) victim {
 	t.Cleanup(func() { f.committed().Close() })
 
 	commands := []Command{Upgrade{Format: format}}
-	for i := range uint64(40) {
+	for i := range uint64(100) {
 		path := fmt.Sprintf("/v%02d", i)
 		commands = append(commands, CreateVolume{User: "ann", Path: path, Size: gib}, CreateSnapshot{User: "ann", Path: path, Name: "s", UUID: id(i + 1)})
 	}
@@ -60,6 +60,13 @@ func (v victim) image() []byte {
 	var image bytes.Buffer
 	v.check(v.committed().View(func(tx *bbolt.Tx) error { _, err := tx.WriteTo(&image); return err }))
 	return image.Bytes()
+}
+
+// hasBranchPage reports whether the bucket of the volumes has a branch page.
+func (v victim) hasBranchPage() bool {
+	var stats bbolt.BucketStats
+	v.check(v.committed().View(func(tx *bbolt.Tx) error { stats = tx.Bucket([]byte("volumes")).Stats(); return nil }))
+	return stats.BranchPageN > 0
 }
 
 func (v victim) poke(offset int, data ...byte) {
@@ -305,6 +312,10 @@ func TestRandomFlips(t *testing.T) {
 	rng := rand.New(rand.NewPCG(seed, 0))
 	for _, format := range []uint64{10, derivedIndexFormat - 1, Format} {
 		v := newVictim(t, format)
+		if !v.hasBranchPage() {
+			t.Fatalf("at format %d, the volumes fit on one page, so no flip would hit a branch: add volumes", format)
+		}
+
 		image, steps := v.image(), flipSteps(v)
 		var want []string
 		for _, step := range steps {

@@ -132,13 +132,16 @@ type serverRun struct {
 	exited atomic.Bool
 }
 
+// otherVolumes is the number of idle volumes at a site. Their records fill several pages, so the state has a branch page.
+const otherVolumes = 90
+
 func startDamageSite(t *testing.T, disk *faultyFS, r *rand.Rand) *damageSite {
 	ctx, cancel := context.WithTimeout(t.Context(), time.Hour)
 	t.Cleanup(cancel)
 	f := startFleetWith(t, Server{Dir: disk.mount, snapshotAfter: 2}, nil)
 	s := &damageSite{views: f.views(ctx, 0, chunk.BlockSize, chunk.Size), disk: disk, random: r, intact: make(map[string][]byte)}
 
-	for i := range 20 { // so that the state has branch pages
+	for i := range otherVolumes {
 		s.must(s.users.CreateFile(ctx, client.CreateFileRequest{User: "ann", File: fmt.Sprint("/other", i), Size: 1}), "create")
 	}
 	s.create("/v", 1)
@@ -266,7 +269,7 @@ func (s *damageSite) work() {
 	listed, err := s.users.ListFile(s.ctx, client.ListFileRequest{User: "ann", Dir: "/", Page: client.Page{Limit: 100}})
 	s.must(err, "list")
 	wrong := func(f client.FileInfo) bool { return !strings.HasPrefix(f.File, "/other") || f.FileLength != 1<<30 }
-	if others := slices.DeleteFunc(listed.FileInfos, wrong); len(others) != 20 {
+	if others := slices.DeleteFunc(listed.FileInfos, wrong); len(others) != otherVolumes {
 		s.t.Fatalf("the other volumes are %+v", others)
 	}
 }
