@@ -13,9 +13,10 @@ import (
 )
 
 // A transaction gives checked access to the buckets of a bbolt transaction. All reads and writes of records go through
-// it, and panic with chunk.ErrDamaged if one of three checks fails:
+// it, and panic with chunk.ErrDamaged if one of four checks fails:
 //
 //   - A [bolt.Guard] checks the structure of each page before bbolt reads it, including the order of the keys.
+//   - A bucket must have the root page that its commit has given it (roots.go).
 //   - Each record that is returned, replaced or deleted must match its checksum (checksum.go).
 //   - A damaged key hides its record from a search. But the keys are in order, so that record is next to the position
 //     at which the search ends. A search that misses therefore verifies the records on both sides. A scan ends at the
@@ -25,6 +26,7 @@ import (
 type transaction struct {
 	raw    *bbolt.Tx
 	guard  *bolt.Guard
+	roots  *bucketRoots // nil if they are unknown
 	format uint64
 	opened []*bucket
 	undo   undoLog
@@ -61,8 +63,8 @@ func (t *transaction) reportAccesses() {
 	t.reported = t.accesses
 }
 
-func newTransaction(tx *bbolt.Tx) *transaction {
-	t := &transaction{raw: tx, guard: bolt.MemoryGuard(tx)}
+func newTransaction(tx *bbolt.Tx, roots *bucketRoots) *transaction {
+	t := &transaction{raw: tx, guard: bolt.MemoryGuard(tx), roots: roots}
 	t.format = t.readFormat()
 	return t
 }
@@ -90,6 +92,8 @@ func (t *transaction) bucket(name string) *bucket {
 	if b.raw == nil {
 		panic(damagef("bucket %q is missing", name))
 	}
+	t.roots.verify(b)
+
 	b.raw.FillPercent = mixedFill
 	if keysAscend := name == (Volume{}).table() || name == bucketReceipts; keysAscend {
 		b.raw.FillPercent = ascendingFill

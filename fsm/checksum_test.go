@@ -192,6 +192,30 @@ func TestDamagedBranch(t *testing.T) {
 	}
 }
 
+// A flipped bit can make a bucket name one of its leaves as its root. That is a well-formed tree without most records.
+func TestLeafAsRootIsDamage(t *testing.T) {
+	t.Parallel()
+	const firstChild = 24 // the offset in a branch; see bolt.Check
+	for name, lastCommit := range map[string]func(victim){
+		"a command": func(v victim) { applyAll(v.FSM, CreateDir{User: "ann", Path: "/d"}) },
+		"a restore": func(v victim) { v.check(v.Restore(bytes.NewReader(v.image()), nil)) },
+		"an update": func(v victim) { v.check(v.update(func(*State) {})) },
+	} {
+		v := newVictim(t, Format)
+		lastCommit(v)
+
+		var root uint64
+		v.check(v.view(func(s *State) { root = uint64(s.transaction().bucket("snapshots").raw.RootPage()) }))
+		leaf := v.image()[int(root)*v.committed().Info().PageSize+firstChild:][:8]
+		v.replace(string(binary.LittleEndian.AppendUint64([]byte("snapshots"), root)), "snapshots"+string(leaf))
+
+		scan := func(s *State) { all[Snapshot](s) }
+		expectDamage(t, "a view after "+name, v.view(scan))
+		expectDamage(t, "an update after "+name, v.update(scan))
+		expectDamage(t, "a command after "+name, applyAll(v.FSM, DeleteSnapshot{User: "ann", UUID: id(100)})[0].Err)
+	}
+}
+
 func TestVerifyFindsDamage(t *testing.T) {
 	t.Parallel()
 	first := id(1)
@@ -416,6 +440,10 @@ func TestChecksumMutants(t *testing.T) {
 	skip("TestHiddenRecord", "bucket.go", "!bytes.Equal(key, from)")
 	edit("TestDamagedBranch", "bucket.go", "b.tx.guard.Path(b.name, key, false)", "")
 	edit("TestDamagedBranch", "bucket.go", "c.bucket.tx.guard.Path(c.bucket.name, c.at, true)", "")
+	edit("TestLeafAsRootIsDamage", "pending.go", "f.db.noteRoots()", "")
+	edit("TestLeafAsRootIsDamage", "pending.go", "f.db.rootsOf(tx)", "nil")
+	edit("TestLeafAsRootIsDamage", "database.go", "db.noteRoots()", "")
+	edit("TestLeafAsRootIsDamage", "indextree.go", "db.noteRoots()", "")
 	edit("TestCounterCacheChangesNothing", "bucket.go", "c.bucket.counters.current(key, stored)", "stored")
 	edit("TestCounterCacheChangesNothing", "bucket.go", "delete(b.counters, string(key))", "")
 	edit("TestCounterCacheChangesNothing", "counters.go", "c.dirty = c.stored != nil", "c.dirty = true")

@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"io"
 	"os"
+	"sync/atomic"
 
 	"go.etcd.io/bbolt"
 	"golang.org/x/sys/unix"
@@ -21,6 +22,7 @@ type database struct {
 	*bolt.DB
 	file  *os.File // bbolt closes it
 	index *indexVersions
+	roots *atomic.Pointer[bucketRoots]
 }
 
 // ErrNewerFormat means that this version cannot open a state file or backup.
@@ -91,6 +93,7 @@ func (db database) completed() (database, error) {
 		return createBuckets(tx, (&State{tx: tx}).Format()) // older versions created fewer buckets
 	})
 	if err == nil {
+		db.noteRoots()
 		err = db.deriveIndex()
 	}
 	if err != nil {
@@ -188,7 +191,7 @@ func openDatabase(file *os.File) (database, error) {
 		_ = file.Close() // bbolt has closed it, unless it has panicked
 		return database{}, err
 	}
-	return database{db, file, newIndexVersions()}, nil
+	return database{db, file, newIndexVersions(), new(atomic.Pointer[bucketRoots])}, nil
 }
 
 // When a file outgrows its mapping, bbolt maps it again. That waits for all read transactions, and all new ones wait

@@ -115,7 +115,7 @@ func (db database) view(fn func(*State) error) error {
 			if version == nil {
 				return errOvertaken
 			}
-			return fn(&State{tx: tx, tree: version.tree})
+			return fn(&State{tx: tx, roots: db.rootsOf(tx), tree: version.tree})
 		})
 		if err != errOvertaken { // a repeat needs two commits between two steps of this function, so it is rare
 			return err
@@ -125,12 +125,17 @@ func (db database) view(fn func(*State) error) error {
 
 // update calls fn in a transaction of its own, which it commits unless fn fails.
 func (db database) update(fn func(*State) error) error {
-	return db.Update(func(tx *bbolt.Tx) error {
-		s := &State{tx: tx, tree: db.index.fork(tx)}
+	err := db.Update(func(tx *bbolt.Tx) error {
+		s := &State{tx: tx, roots: db.rootsOf(tx), tree: db.index.fork(tx)}
 		if err := fn(s); err != nil {
 			return err
 		}
 		db.index.publish(tx, s.tree)
 		return nil
 	})
+
+	if err == nil {
+		db.noteRoots()
+	}
+	return err
 }

@@ -127,6 +127,7 @@ func (f *FSM) commit() error {
 		return err
 	}
 
+	f.db.noteRoots()
 	f.applied.Store(f.pending.last)
 	f.size.countChanges(f.pending.checked, f.pending.tree)
 	f.size.countPages(f.db)
@@ -156,7 +157,7 @@ func (f *FSM) change(fn func(*State) error) (err error) {
 
 	err = p.writer.Do(func(tx *bbolt.Tx) error {
 		if p.checked == nil {
-			p.checked, p.tree = newTransaction(tx), f.db.index.fork(tx)
+			p.checked, p.tree = newTransaction(tx, f.db.rootsOf(tx)), f.db.index.fork(tx)
 			p.checked.progress = &f.commandAccesses
 			p.checked.cacheCounters()
 		}

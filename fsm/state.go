@@ -15,6 +15,7 @@ import (
 type State struct {
 	tx       *bbolt.Tx
 	checked  *transaction  // wraps tx; see transaction
+	roots    *bucketRoots  // for checked; may be nil
 	tree     *btree.Tree   // the index; nil while the state is being loaded
 	trial    *Trial        // used instead of tx and tree if not nil
 	decoded  *copysetCache // nil unless the State is a read-only view
@@ -31,7 +32,7 @@ type State struct {
 // transaction returns the checked form of s.tx.
 func (s *State) transaction() *transaction {
 	if s.checked == nil {
-		s.checked = newTransaction(s.tx)
+		s.checked = newTransaction(s.tx, s.roots)
 	}
 	return s.checked
 }

@@ -216,14 +216,30 @@ func (g *Guard) WholeBucket(name string) {
 
 // Buckets checks the pages that list the buckets, and returns their names.
 func (g *Guard) Buckets() (names []string) {
+	g.eachBucket(func(name, _ []byte) { names = append(names, string(name)) })
+	return names
+}
+
+// Roots checks the same pages as Buckets, and returns the root page of each bucket. It omits the small buckets that
+// have no page of their own, for which bbolt reports the root 0.
+func (g *Guard) Roots() map[string]uint64 {
+	roots := make(map[string]uint64)
+	g.eachBucket(func(name, value []byte) {
+		if root := le.Uint64(value); root != 0 {
+			roots[string(name)] = root
+		}
+	})
+	return roots
+}
+
+func (g *Guard) eachBucket(fn func(name, value []byte)) {
 	for key := []byte{}; key != nil; {
 		d := g.descend(g.root, key, false, true, false)
 		for i := range d.leaf.count() {
-			names = append(names, string(d.leaf.key(i)))
+			fn(d.leaf.key(i), d.leaf.value(i))
 		}
 		key = d.to
 	}
-	return names
 }
 
 // maxDepth exceeds the depth of any tree, since a branch has at least two children.
