@@ -183,6 +183,7 @@ func TestMissingRecordStopsTheEntry(t *testing.T) {
 			_, failure := f.applyOrFail(commandFunc(func(s *State) error { s.tryStep("read", name, func() { lookUp(s) }); return nil }), s)
 			return failure
 		})
+		must(f.pending.close()) // a change that succeeds stays open, and would block the cleanup
 
 		failure, failed := errors.AsType[*EntryError](err)
 		if !failed || failure.Index != 7 || !errors.Is(err, chunk.ErrDamaged) || strings.Contains(err.Error(), "damaged") {

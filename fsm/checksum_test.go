@@ -452,7 +452,7 @@ func TestChecksumMutants(t *testing.T) {
 	skip("TestVerifyFindsDamage", "bucket.go", "total != b.sum()")
 	skip("TestVerifyFindsDamage", "checksum.go", "end < 0")
 	skip("TestVerifyFindsDamage", "verify.go", "!slices.Contains(buckets, name)", "len(all) < len(buckets)", "!bytes.Equal(parse[R](data).key(), key)")
-	edit("TestVerifyFindsDamage", "verify.go", "indexed[Snapshot](s, id)", "")
+	edit("TestVerifyFindsDamage", "verify.go", "indexed[Snapshot](s, id)", "_ = id")
 	edit("TestIndexEntryWithoutRecord", "snapshot.go", "snapshots[i] = indexed[", "snapshots[i], _ = load[")
 	edit("TestMissingRecordStopsTheEntry", "volume.go", "mustExist(err)", "must(err)")
 	skip("TestPanicIsDamageOnlyOnDamagedState", "verify.go", "!errors.Is(found, chunk.ErrDamaged)", "c.Format() < checksumFormat")
