@@ -105,6 +105,7 @@ func (t *transaction) bucket(name string) *bucket {
 
 // dropBucket deletes a bucket with its records.
 func (t *transaction) dropBucket(name string) {
+	t.bucket(name) // with a wrong root, bbolt would free the wrong pages
 	t.guard.Buckets()
 	t.guard.WholeBucket(name)
 	must(t.raw.DeleteBucket([]byte(name)))

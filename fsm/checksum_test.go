@@ -212,6 +212,10 @@ func TestLeafAsRootIsDamage(t *testing.T) {
 		scan := func(s *State) { all[Snapshot](s) }
 		expectDamage(t, "a view after "+name, v.view(scan))
 		expectDamage(t, "an update after "+name, v.update(scan))
+
+		// This commit copies the wrong number, without reading that bucket.
+		v.check(applyAll(v.FSM, CreateDir{User: "ann", Path: "/e"})[0].Err)
+		expectDamage(t, "a later view after "+name, v.view(scan))
 		expectDamage(t, "a command after "+name, applyAll(v.FSM, DeleteSnapshot{User: "ann", UUID: id(100)})[0].Err)
 	}
 }
@@ -440,7 +444,8 @@ func TestChecksumMutants(t *testing.T) {
 	skip("TestHiddenRecord", "bucket.go", "!bytes.Equal(key, from)")
 	edit("TestDamagedBranch", "bucket.go", "b.tx.guard.Path(b.name, key, false)", "")
 	edit("TestDamagedBranch", "bucket.go", "c.bucket.tx.guard.Path(c.bucket.name, c.at, true)", "")
-	edit("TestLeafAsRootIsDamage", "pending.go", "f.db.noteRoots()", "")
+	edit("TestLeafAsRootIsDamage", "pending.go", "f.db.noteRootsAfter(f.pending.checked.roots, f.pending.checked.opened)", "")
+	edit("TestLeafAsRootIsDamage", "roots.go", "maps.Clone(earlier.pages)", "maps.Clone(stored)")
 	edit("TestLeafAsRootIsDamage", "pending.go", "f.db.rootsOf(tx)", "nil")
 	edit("TestLeafAsRootIsDamage", "database.go", "db.noteRoots()", "")
 	edit("TestLeafAsRootIsDamage", "indextree.go", "db.noteRoots()", "")

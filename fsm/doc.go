@@ -67,7 +67,7 @@
 // verifies its checksums, and also works on the in-memory state of a [Trial].
 //
 //   - The log: fsm.go, command.go, commandcodec.go, trait.go, admit.go, format.go, errors.go, entryerror.go, atomic.go, history.go, trial.go, observe.go, interrupt.go
-//   - Storage: gunzip.go, database.go, pending.go, compact.go, file.go, backup.go, statesize.go, bucket.go, counters.go, checksum.go, seal.go, verify.go, indextree.go, check.go, checkindex.go, longlist.go, state.go
+//   - Storage: gunzip.go, database.go, pending.go, compact.go, file.go, backup.go, statesize.go, bucket.go, roots.go, counters.go, checksum.go, seal.go, verify.go, indextree.go, check.go, checkindex.go, longlist.go, state.go
 //   - Records and indexes: table.go, undolog.go, record.go, index.go, storedindex.go, storedcounts.go, total.go, digest.go, wording.go, codec.go, copysetcache.go
 //   - Idempotency keys: once.go, receipt.go, receiptstore.go, receiptindex.go, birth.go, repeat.go
 //   - Names: path.go, name.go, directory.go, owned.go, label.go, chown.go

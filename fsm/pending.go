@@ -127,7 +127,7 @@ func (f *FSM) commit() error {
 		return err
 	}
 
-	f.db.noteRoots()
+	f.db.noteRootsAfter(f.pending.checked.roots, f.pending.checked.opened)
 	f.applied.Store(f.pending.last)
 	f.size.countChanges(f.pending.checked, f.pending.tree)
 	f.size.countPages(f.db)

@@ -1,6 +1,8 @@
 package fsm
 
 import (
+	"maps"
+
 	"go.etcd.io/bbolt"
 
 	"github.com/localsnap/localsnap/chunkserver/bolt"
@@ -13,14 +15,28 @@ import (
 // bucketRoots has the root pages of the buckets in one commit. It never changes.
 type bucketRoots struct {
 	commit int
-	pages  map[string]uint64 // see bolt.Guard.Roots
+	pages  map[string]uint64 // 0 or absent for a bucket that is new, or too small for a page of its own
 }
 
-// noteRoots notes the roots of the last commit. If their pages are damaged it notes nothing, because a
-// transaction finds that damage when it reads those pages.
-func (db database) noteRoots() {
+// noteRoots notes the roots of the last commit as the file has them.
+func (db database) noteRoots() { db.noteRootsAfter(nil, nil) }
+
+// noteRootsAfter notes the roots of the last commit, which has changed only the opened buckets. The others keep their
+// earlier roots, because the commit has copied their numbers unchecked. If earlier is nil, all roots come from the file.
+//
+// If the pages that list the buckets are damaged, it notes nothing. A transaction finds that damage when it reads them.
+func (db database) noteRootsAfter(earlier *bucketRoots, opened []*bucket) {
 	_ = db.View(func(tx *bbolt.Tx) error {
-		db.roots.Store(&bucketRoots{commit: tx.ID(), pages: bolt.MemoryGuard(tx).Roots()})
+		stored := bolt.MemoryGuard(tx).Roots()
+		pages := stored
+		if earlier != nil {
+			pages = maps.Clone(earlier.pages)
+			for _, b := range opened {
+				pages[b.name] = stored[b.name]
+			}
+		}
+
+		db.roots.Store(&bucketRoots{commit: tx.ID(), pages: pages})
 		return nil
 	})
 }
