@@ -73,6 +73,7 @@ func TestCorruptStateIsNotCopied(t *testing.T) {
 		"Backup":      f.Backup(io.Discard),
 		"CheckBackup": CheckBackup(bytes.NewReader(sealed), nil),
 		"Restore":     open(t).Restore(bytes.NewReader(sealed), nil),
+		"Verify":      Verify(bytes.NewReader(sealed)),
 	} {
 		if !errors.Is(err, chunk.ErrDamaged) {
 			t.Errorf("%s returns %v", name, err)
