@@ -347,7 +347,12 @@ func openBackup(path string) (*fsm.FSM, error) {
 	if err != nil {
 		return nil, fmt.Errorf("unpack %s: %w", path, err)
 	}
-	return fsm.OpenBackup("the metadata backup", content)
+
+	state, err := fsm.OpenBackup("the metadata backup", content)
+	if errors.Is(err, fsm.ErrUnsealed) {
+		return nil, fmt.Errorf("read %s: %w: use another copy, or an older backup", path, err)
+	}
+	return state, err
 }
 
 // copyFile creates and syncs a copy of a file.

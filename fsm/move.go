@@ -206,7 +206,7 @@ func (s *State) checkMovable(v Volume) error {
 		return v.checkInPlace()
 	case s.find(byPair, "", number(v.ID)) != nil:
 		return refuse(Occupied, "%s is open on two machines: wait for the migration to end", v.Path)
-	case written && writer.Gateway == unknownGateway:
+	case written && writer.Gateway == UnknownGateway:
 		return refuse(Occupied, "the cluster was restored, and is still fencing the writers of %s: retry in a few seconds", v.Path)
 	case written && writer.Reservation == uuid.Nil:
 		return refuse(Occupied, "%s is open in %s, which cannot pause: close it, or use localsnap attach or a reservation instead", v.Path, s.clientOf(writer))

@@ -228,11 +228,11 @@ func withMembers(ids []chunk.ChunkserverID, copysets []chunk.Copyset) []chunk.Ch
 	return slices.Compact(ids)
 }
 
-// unknownGateway is the gateway name of the placeholder attachments that Revive creates.
-const unknownGateway = "unknown"
+// UnknownGateway is the gateway name of the placeholder attachments that Revive creates.
+const UnknownGateway = "unknown"
 
 func (s *State) newPlaceholder(id chunk.VolumeID) Attachment {
-	return Attachment{ID: s.next(counterAttachment), Volume: id, Gateway: unknownGateway}
+	return Attachment{ID: s.next(counterAttachment), Volume: id, Gateway: UnknownGateway}
 }
 
 // vacateForPlaceholder removes the readers and the earlier placeholder of a volume. It changes nothing, and returns
@@ -240,7 +240,7 @@ func (s *State) newPlaceholder(id chunk.VolumeID) Attachment {
 func (s *State) vacateForPlaceholder(id chunk.VolumeID) bool {
 	a, ok := s.Writer(id)
 	switch {
-	case ok && a.Gateway != unknownGateway:
+	case ok && a.Gateway != UnknownGateway:
 		return false
 	case ok:
 		remove(s, a)

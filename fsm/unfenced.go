@@ -10,7 +10,7 @@ import (
 
 // IsPlaceholder reports whether an attachment stands for the unknown writers from before a [Revive].
 func (a Attachment) IsPlaceholder() bool {
-	return a.Gateway == unknownGateway && a.Session == uuid.Nil
+	return a.Gateway == UnknownGateway && a.Session == uuid.Nil
 }
 
 // GatewayAttachments iterates over the attachments that gateways have made, in ID order. It leaves out the

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"io/fs"
 	"log/slog"
 	"os"
 	"path/filepath"
@@ -40,11 +41,8 @@ FILE.unchecked, and exits with 1. For example:
 }
 
 func (c *clusterBackup) Run(ctx context.Context, a *access) error {
-	if _, err := os.Lstat(c.File); err == nil && !c.Force {
-		return fmt.Errorf("%s exists: choose another name, or replace it with --force", c.File)
-	}
-	if info, err := os.Stat(c.File); err == nil && !info.Mode().IsRegular() {
-		return fmt.Errorf("%s is not a regular file: specify the name of the backup", c.File)
+	if err := c.checkFile(); err != nil {
+		return err
 	}
 	if err := c.checkOutside(ctx, a, filepath.Dir(c.File), c.override()); err != nil {
 		return err
@@ -68,6 +66,21 @@ func (c *clusterBackup) Run(ctx context.Context, a *access) error {
 	}
 	return a.say(found, "saved cluster %s, as of log entry %d, in %s: %s and %s",
 		found.Cluster, found.Entry, c.File, english.Plural(found.Volumes, "volume", ""), english.Plural(found.Snapshots, "snapshot", ""))
+}
+
+// checkFile refuses a wrong name before the download, which takes minutes with a large state.
+func (c *clusterBackup) checkFile() error {
+	dir := filepath.Dir(c.File)
+	if info, err := os.Stat(c.File); err == nil && !info.Mode().IsRegular() {
+		return fmt.Errorf("%s is not a regular file: specify the name of the backup", c.File)
+	}
+	if _, err := os.Stat(dir); errors.Is(err, fs.ErrNotExist) {
+		return fmt.Errorf("the directory %s does not exist: create it, or choose another name", dir)
+	}
+	if _, err := os.Lstat(c.File); err == nil && !c.Force {
+		return fmt.Errorf("%s exists: choose another name, or replace it with --force", c.File)
+	}
+	return nil
 }
 
 type clusterRestore struct {

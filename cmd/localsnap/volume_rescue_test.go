@@ -12,9 +12,11 @@ import (
 	"testing"
 	"time"
 
+	"github.com/localsnap/localsnap/api/client"
 	"github.com/localsnap/localsnap/chunkserver/nbd"
 	"github.com/localsnap/localsnap/cluster/address"
 	"github.com/localsnap/localsnap/cmd/role"
+	"github.com/localsnap/localsnap/fsm"
 	"github.com/localsnap/localsnap/integration/testkit/polltest"
 	"github.com/localsnap/localsnap/integration/testkit/tier"
 	"github.com/localsnap/localsnap/internal/launch"
@@ -50,6 +52,8 @@ func TestRescueCommand(t *testing.T) {
 	o.run("snapshot", "create", "/db@kept")
 	o.run("snapshot", "create", "/gone@lost")
 	o.run("cluster", "backup", in("backup"))
+	o.expectRefusal("is not a regular file", "cluster", "backup", dir)
+	o.expectRefusal("the directory "+in("absent")+" does not exist", "cluster", "backup", in("absent/backup"))
 
 	o.run("snapshot", "rollback", "/db@kept")
 	disk, err := nbd.Client{Address: in("nbd.sock")}.Open(ctx, "/db")
@@ -64,6 +68,8 @@ func TestRescueCommand(t *testing.T) {
 	o.run("volume", "delete", "/gone", "--now")
 	polltest.Await(t, "the purge of the chunk", func() bool { return strings.Contains(log.String(), "chunks=1 snapshots=0") })
 	stopServer()
+	o.expectRefusal("disk.raw: the metadata backup was not closed cleanly, or has been corrupted since: use another copy",
+		"cluster", "restore", in("disk.raw"), "--data", in("restored"), "--id=s1", "--server=s1="+servers[0].String())
 	o.run("cluster", "restore", in("backup"), "--data", in("restored"), "--id=s1", "--server=s1="+servers[0].String())
 	launch.Run(t, (&role.Server{ID: "s1", Members: members, Dir: in("restored")}).Run)
 
@@ -73,6 +79,7 @@ func TestRescueCommand(t *testing.T) {
 		"changes nothing until an administrator accepts": {"volume", "delete", "/gone", "--timeout=500ms"},
 		"the restore of the metadata is not accepted":    {"doctor"},
 		"backup was not replaced":                        {"cluster", "backup", in("backup"), "--force"},
+		"export one of its snapshots":                    {"volume", "export", "/db", in("refused.raw"), gateway},
 		"are permanently lost":                           {"cluster", "accept-access"},
 	} {
 		o.expectRefusal(advice, command...)
@@ -94,6 +101,7 @@ func TestRescueCommand(t *testing.T) {
 	if list := o.run("volume", "list"); !strings.Contains(list, "error: deleted, read-only") {
 		t.Errorf("the list does not show the rescue:\n%s", list)
 	}
+	o.expectRefusal("copy it with an NBD client", "volume", "export", "/gone", in("refused.raw"), gateway)
 
 	polltest.Await(t, "the mark of /db", func() bool { return strings.Contains(o.run("volume", "list"), "error: rolled") })
 	if said := o.run("snapshot", "rollback", "/db@kept"); !strings.Contains(said, "volume rescue /db@") {
@@ -105,6 +113,14 @@ func TestRescueCommand(t *testing.T) {
 	polltest.Await(t, "the marks to be gone", func() bool {
 		return !strings.Contains(o.run("volume", "list"), "error")
 	})
+}
+
+func TestShowExplainsPlaceholder(t *testing.T) {
+	t.Parallel()
+	details := volumeDetails{Attachments: []client.Attachment{{Gateway: fsm.UnknownGateway}}}
+	if lines := details.attachmentLines(); len(lines) != 1 || !strings.Contains(lines[0], "not fenced yet") {
+		t.Errorf("the placeholder of a restore is shown as %q", lines)
+	}
 }
 
 // expectRefusal runs a command that must fail, and print some advice.

@@ -8,6 +8,7 @@ import (
 	"strings"
 
 	"github.com/localsnap/localsnap/api/client"
+	"github.com/localsnap/localsnap/fsm"
 )
 
 type volumeShow struct {
@@ -187,6 +188,11 @@ func (d *volumeDetails) attachmentLines() (lines []string) {
 		if a.Reservation != "" {
 			continue
 		}
+		if a.Gateway == fsm.UnknownGateway {
+			lines = append(lines, "no known client; not fenced yet after the restore of the metadata")
+			continue
+		}
+
 		parts := []string{"NBD client"}
 		if i := slices.IndexFunc(d.nodes, func(n client.Node) bool { return n.Gateway == a.Gateway }); i >= 0 {
 			parts[0] += " at " + word(d.nodes[i].Name)

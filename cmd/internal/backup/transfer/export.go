@@ -46,6 +46,10 @@ func (c *Cluster) Export(ctx context.Context, volume, name string, read func(*Di
 	if v.ID == "" {
 		return errOld
 	}
+	if err := c.checkTemporarySnapshot(ctx, v); err != nil {
+		return err
+	}
+
 	if err := c.deleteUnheldExports(ctx, volume); err != nil {
 		c.Log.Warn("cannot delete the snapshots of interrupted exports", "volume", volume, "err", err)
 	}
@@ -55,6 +59,20 @@ func (c *Cluster) Export(ctx context.Context, volume, name string, read func(*Di
 			return err
 		}
 	}
+}
+
+// checkTemporarySnapshot returns an error if a restore of the metadata keeps the cluster from taking a snapshot of v.
+func (c *Cluster) checkTemporarySnapshot(ctx context.Context, v client.FileInfo) error {
+	if v.Rescued {
+		return fmt.Errorf("%s is open for a rescue, so it can have no new snapshot to export: copy it with an NBD client, such as nbdcopy", v.File)
+	}
+
+	err := c.CheckAccepted(ctx)
+	if errors.Is(err, ErrUnaccepted) {
+		return fmt.Errorf("the export of %s needs a new snapshot, but the restore of the metadata is not accepted yet: "+
+			"export one of its snapshots, or read it with localsnap attach --read-only", v.File)
+	}
+	return err
 }
 
 // exportVolume exports a temporary snapshot. It reports whether that was lost before read was called.
