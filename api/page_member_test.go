@@ -140,6 +140,16 @@ func TestPageNamesTheSourceOfAClone(t *testing.T) {
 	checkPage(t, "the owner's tree", text, []string{"cloned directly"}, nil)
 }
 
+func TestPageExplainsPlaceholder(t *testing.T) {
+	w := newWorld(t, func(*fsm.Settings) {})
+	w.AddPools(t)
+	w.must(t, fsm.CreateVolume{User: "ann", Path: "/db", Size: 1 << 30})
+	w.must(t, fsm.Revive{Time: 1 << 40, Chunkservers: 1})
+
+	_, text, _ := browse(t, w).get("/volume?file=/db")
+	checkPage(t, "an idle volume after a restore", text, []string{"not fenced yet"}, []string{"<div>NBD client"})
+}
+
 func TestConnectSuitsTheVisitor(t *testing.T) {
 	w := newShareWorld(t)
 	w.expect("boss", "CreateToken&For=ann&Hash="+hashOfSecret("plain"), succeeds)

@@ -10,6 +10,7 @@ import (
 
 	"github.com/localsnap/localsnap/api/client"
 	"github.com/localsnap/localsnap/api/overview"
+	"github.com/localsnap/localsnap/fsm"
 )
 
 // volumePage returns the URL of a volume's page.
@@ -37,6 +38,7 @@ type volumeView struct {
 	Reservations []client.Reservation
 	Clients      []client.Attachment // those that serve no reservation
 	MoreAttached int
+	Unfenced     bool     // a restore of the metadata has left a placeholder for its unknown writers
 	Nodes        nodeList // names the gateways of Clients
 }
 
@@ -130,7 +132,10 @@ func (view *volumeView) fetch(ctx context.Context, v *visitor, file string) (err
 	if err != nil {
 		return err
 	}
-	clients := slices.DeleteFunc(open.Attachments, func(a client.Attachment) bool { return a.Reservation != "" })
+
+	isPlaceholder := func(a client.Attachment) bool { return a.Gateway == fsm.UnknownGateway }
+	view.Unfenced = slices.ContainsFunc(open.Attachments, isPlaceholder)
+	clients := slices.DeleteFunc(open.Attachments, func(a client.Attachment) bool { return a.Reservation != "" || isPlaceholder(a) })
 	view.Reservations, view.Clients = reserved.Reservations, clients[:min(len(clients), maxAttached)]
 	view.MoreAttached = reserved.TotalCount + len(clients) - len(view.Reservations) - len(view.Clients)
 	if len(clients) > 0 {

@@ -49,6 +49,7 @@ func TestRescueCommand(t *testing.T) {
 	o.run("copyset", "list", "--wait")
 	o.run("volume", "import", in("disk.raw"), "/db", gateway)
 	o.run("volume", "import", in("disk.raw"), "/gone", gateway)
+	o.run("volume", "create", "/intact", "1G")
 	o.run("snapshot", "create", "/db@kept")
 	o.run("snapshot", "create", "/gone@lost")
 	o.run("cluster", "backup", in("backup"))
@@ -79,7 +80,8 @@ func TestRescueCommand(t *testing.T) {
 		"changes nothing until an administrator accepts": {"volume", "delete", "/gone", "--timeout=500ms"},
 		"the restore of the metadata is not accepted":    {"doctor"},
 		"backup was not replaced":                        {"cluster", "backup", in("backup"), "--force"},
-		"export one of its snapshots":                    {"volume", "export", "/db", in("refused.raw"), gateway},
+		"export one of its snapshots":                    {"volume", "export", "/intact", in("refused.raw"), gateway},
+		"localsnap volume rescue /gone":                  {"volume", "export", "/gone", in("refused.raw"), gateway},
 		"are permanently lost":                           {"cluster", "accept-access"},
 	} {
 		o.expectRefusal(advice, command...)

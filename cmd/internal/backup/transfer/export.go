@@ -11,6 +11,7 @@ import (
 
 	"github.com/localsnap/localsnap/api/client"
 	"github.com/localsnap/localsnap/chunkserver/nbd"
+	"github.com/localsnap/localsnap/internal/quote"
 	"github.com/localsnap/localsnap/internal/sleep"
 )
 
@@ -65,6 +66,10 @@ func (c *Cluster) Export(ctx context.Context, volume, name string, read func(*Di
 func (c *Cluster) checkTemporarySnapshot(ctx context.Context, v client.FileInfo) error {
 	if v.Rescued {
 		return fmt.Errorf("%s is open for a rescue, so it can have no new snapshot to export: copy it with an NBD client, such as nbdcopy", v.File)
+	}
+	if v.Mismatch != "" {
+		return fmt.Errorf("%s is marked as %s since the restore of the metadata: to read what is left, run localsnap volume rescue %s",
+			v.File, v.Mismatch, quote.Argument(v.File))
 	}
 
 	err := c.CheckAccepted(ctx)
