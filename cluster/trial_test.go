@@ -19,6 +19,7 @@ import (
 	"github.com/localsnap/localsnap/integration/testkit/testseed"
 	"github.com/localsnap/localsnap/integration/testkit/tier"
 	"github.com/localsnap/localsnap/internal/sleep"
+	"github.com/localsnap/localsnap/internal/timebudget"
 )
 
 var (
@@ -118,6 +119,15 @@ func runTrial(t *testing.T, seed uint64) tally {
 		tr.actors.Wait()
 	}
 	return tr.counts
+}
+
+// electionTimeout is the default in a fifth of the runs. The others have a shorter one, so that their faults cause
+// more elections, truncations and installed snapshots.
+func (tr *trial) electionTimeout() time.Duration {
+	if tr.seed%5 == 0 {
+		return timebudget.ElectionTimeout
+	}
+	return 400 * time.Millisecond
 }
 
 func pick[T any](r *rand.Rand, of ...T) T { return of[r.IntN(len(of))] }

@@ -126,7 +126,7 @@ func (m *trialMember) config() Config {
 		level = slog.LevelDebug
 	}
 	c := Config{
-		ID: m.id, Dir: m.dir, Locate: located, SnapshotAfter: tr.keep,
+		ID: m.id, Dir: m.dir, Locate: located, SnapshotAfter: tr.keep, ElectionTimeout: tr.electionTimeout(),
 		Log:      slog.New(slog.NewTextHandler(tr.referee, &slog.HandlerOptions{Level: level, ReplaceAttr: omitTime})).With("at", m.id),
 		Listener: tr.net.listen(m.server().Raft),
 		Dial:     tr.net.dialer(m.server()),
