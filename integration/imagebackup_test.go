@@ -134,7 +134,7 @@ func TestImageBackupsWithPreviousVersion(t *testing.T) {
 	source.backup("create", byHand, repo)
 	old.backup("prune", repo, "--keep", "1")
 	source.backup("verify", repo)
-	old.backup("restore", "--all", repo, "/restored")
+	old.backup("restore", "--all", "--shares", repo, "/restored")
 	old.wantImage(restored, 2, "ann", "web")
 	old.wantImage(byHand, 4, "ann")
 

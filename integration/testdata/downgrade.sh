@@ -52,7 +52,8 @@ for signal in -KILL -TERM; do
   halt 2 $signal
   rm /srv/s2/fsm.db
   serve 2 "$old"
-  await grep -q "format $FORMAT" /srv/s2.log
+  # It decodes a batch of entries before it applies them, so it can meet a binary entry before the upgrade's.
+  await grep -Eq "format $FORMAT|unknown command type .*: install the version that the other servers run" /srv/s2.log
   if wait "${servers[2]}"; then fail "the previous version has run on a directory of the new format"; fi
   : >/srv/s2.log
   serve 2 "$new"

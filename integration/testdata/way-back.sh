@@ -31,6 +31,7 @@ PATH=$old
 rm -r /srv/m1/server
 localsnap cluster restore /srv/metadata --id m1 --server "m1=127.0.0.1:$PORT" --data /srv/m1/server
 start_all
+await localsnap cluster accept-access --yes
 await io /v 'read -P 2 0 4M'
 io /v 'read -P 1 4M 4M'
 io /v 'read -P 3 16M 4k'
