@@ -12,6 +12,7 @@ import (
 	"syscall"
 	"testing"
 	"testing/synctest"
+	"time"
 
 	"github.com/google/uuid"
 
@@ -61,8 +62,10 @@ func TestCorruptStateIsRebuilt(t *testing.T) {
 				if final := errors.As(err, new(*fsm.Error)) || errors.Is(err, chunk.ErrDamaged); err == nil || final {
 					t.Errorf("the caller gets %v", err)
 				}
-				if err := recv(t, n.Failed()); !errors.Is(err, ErrRestart) {
-					t.Errorf("the member fails with %v", err)
+
+				found := time.Now()
+				if err := recv(t, n.Failed()); !errors.Is(err, ErrRestart) || time.Since(found) > 0 {
+					t.Errorf("the member fails after %v with %v, want at once", time.Since(found), err)
 				}
 				check(t, n.Close())
 
@@ -133,6 +136,7 @@ func TestLostLogAfterFirstCrash(t *testing.T) {
 		c.stop(0)
 		c.config[0].Dir = crashed
 		check(t, os.Truncate(logPath(c.config[0]), 0))
+		check(t, os.RemoveAll(journalPath(c.config[0]))) // the state file alone must show that there was a log
 
 		_, before := ReadOwner(crashed)
 		start := c.refusedToOpen(0)
