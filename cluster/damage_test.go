@@ -64,8 +64,11 @@ func TestCorruptStateIsRebuilt(t *testing.T) {
 				}
 
 				found := time.Now()
-				if err := recv(t, n.Failed()); !errors.Is(err, ErrRestart) || time.Since(found) > 0 {
-					t.Errorf("the member fails after %v with %v, want at once", time.Since(found), err)
+				if err := recv(t, n.Failed()); !errors.Is(err, ErrRestart) {
+					t.Errorf("the member fails with %v", err)
+				}
+				if took := time.Since(found); took > 2*commitNoticeTime { // machine.stopAt pauses once for that time
+					t.Errorf("the member has kept serving for %v", took)
 				}
 				check(t, n.Close())
 
