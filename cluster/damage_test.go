@@ -67,7 +67,7 @@ func TestCorruptStateIsRebuilt(t *testing.T) {
 				if err := recv(t, n.Failed()); !errors.Is(err, ErrRestart) {
 					t.Errorf("the member fails with %v", err)
 				}
-				if took := time.Since(found); took > 2*commitNoticeTime { // machine.stopAt pauses once for that time
+				if took := time.Since(found); took > 2*commitNoticeTime { // after a failed command, machine.stopAt waits for commitNoticeTime
 					t.Errorf("the member has kept serving for %v", took)
 				}
 				check(t, n.Close())

@@ -26,7 +26,7 @@ import (
 type transaction struct {
 	raw    *bbolt.Tx
 	guard  *bolt.Guard
-	roots  *bucketRoots // nil if they are unknown
+	roots  *bucketRoots // the root pages that the buckets must have; nil skips that check
 	format uint64
 	opened []*bucket
 	undo   undoLog
@@ -105,7 +105,8 @@ func (t *transaction) bucket(name string) *bucket {
 
 // dropBucket deletes a bucket with its records.
 func (t *transaction) dropBucket(name string) {
-	t.bucket(name) // with a wrong root, bbolt would free the wrong pages
+	// Opening the bucket verifies its root page. With a wrong root, bbolt would free the wrong pages.
+	t.bucket(name)
 	t.guard.Buckets()
 	t.guard.WholeBucket(name)
 	must(t.raw.DeleteBucket([]byte(name)))

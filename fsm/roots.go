@@ -15,7 +15,7 @@ import (
 // bucketRoots has the root pages of the buckets in one commit. It never changes.
 type bucketRoots struct {
 	commit int
-	pages  map[string]uint64 // 0 or absent for a bucket that is new, or too small for a page of its own
+	pages  map[string]uint64 // the root page for each bucket's name; 0 or absent if the bucket has no page of its own
 }
 
 // noteRoots notes the roots of the last commit as the file has them.

@@ -15,7 +15,7 @@ import (
 type State struct {
 	tx       *bbolt.Tx
 	checked  *transaction  // wraps tx; see transaction
-	roots    *bucketRoots  // for checked; may be nil
+	roots    *bucketRoots  // the root pages that the buckets of tx must have; nil skips that check
 	tree     *btree.Tree   // the index; nil while the state is being loaded
 	trial    *Trial        // used instead of tx and tree if not nil
 	decoded  *copysetCache // nil unless the State is a read-only view

@@ -38,7 +38,7 @@ type volumeView struct {
 	Reservations []client.Reservation
 	Clients      []client.Attachment // those that serve no reservation
 	MoreAttached int
-	Unfenced     bool     // a restore of the metadata has left a placeholder for its unknown writers
+	Unfenced     bool     // the leader has not fenced the volume's earlier writers since a restore of the metadata
 	Nodes        nodeList // names the gateways of Clients
 }
 

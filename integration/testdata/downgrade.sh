@@ -52,7 +52,7 @@ for signal in -KILL -TERM; do
   halt 2 $signal
   rm /srv/s2/fsm.db
   serve 2 "$old"
-  # It decodes a batch of entries before it applies them, so it can meet a binary entry before the upgrade's.
+  # The previous version decodes a whole batch first, so it can refuse a binary entry before it applies the upgrade.
   await grep -Eq "format $FORMAT|unknown command type .*: install the version that the other servers run" /srv/s2.log
   if wait "${servers[2]}"; then fail "the previous version has run on a directory of the new format"; fi
   : >/srv/s2.log
